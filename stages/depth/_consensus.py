@@ -10,7 +10,15 @@ from __future__ import annotations
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    LANES,
+    full,
+    kernel,
+    load,
+    ramp,
+    store,
+    where,
+)
 from stages.depth._rig import Rig
 
 __all__ = ["consensus"]
@@ -46,20 +54,22 @@ def consensus(rig: Rig, i: int, neighbors: list[int], near: Map, others: Map, sc
 def _project(near, A, b, out):
     """Fill `out` [H, W] with the nearest surface of another view, `near` [H, W], as seen here."""
     rows, columns = near.shape
-    half, least = np.float32(0.5), np.float32(1e-6)
+    there = np.empty((3, columns), np.float32)
     for y in range(rows):
-        v = np.float32(y) + half
+        v = y + 0.5
         x0, y0, z0 = A[0, 1] * v + A[0, 2], A[1, 1] * v + A[1, 2], A[2, 1] * v + A[2, 2]
-        for x in range(columns):
-            w = near[y, x]
-            u = np.float32(x) + half
+        for x in range(0, columns, LANES):
+            u, w = ramp(x + 0.5), load(near, y, x)
             qz = A[2, 0] * u + z0 + w * b[2]
-            if w <= 0 or qz <= least:
-                continue
-            column = int(np.floor((A[0, 0] * u + x0 + w * b[0]) / qz))
-            row = int(np.floor((A[1, 0] * u + y0 + w * b[1]) / qz))
-            if 0 <= column < columns and 0 <= row < rows:
-                out[row, column] = max(out[row, column], w / qz)
+            qx, qy = (A[0, 0] * u + x0 + w * b[0]) / qz, (A[1, 0] * u + y0 + w * b[1]) / qz
+            seen = (qz > 1e-6) & (qx >= 0) & (qy >= 0) & (qx < columns) & (qy < rows)
+            store(qx, there, 0, x)
+            store(qy, there, 1, x)
+            store(where(seen, w / qz, 0), there, 2, x)
+        for x in range(columns):
+            if there[2, x] > 0:
+                column, row = np.uint32(there[0, x]), np.uint32(there[1, x])
+                out[row, column] = max(out[row, column], there[2, x])
 
 
 @kernel()
@@ -69,27 +79,19 @@ def _vote(candidates, tolerance, out):
     The first candidate wins a tie.
     """
     count, rows, columns = candidates.shape
-    zero, one, least = np.float32(0), np.float32(1), np.float32(1e-12)
-    scale, most = np.zeros(columns, np.float32), np.zeros(columns, np.float32)
-    votes, total = np.zeros(columns, np.float32), np.zeros(columns, np.float32)
     for y in range(rows):
-        out[y] = 0
-        most[:] = 0
-        for i in range(count):
-            here = candidates[i, y]
-            for x in range(columns):
-                scale[x] = one / max(here[x] * tolerance, least)
-            votes[:] = 0
-            total[:] = 0
-            # Unknown candidates, which are 0, are too far off to count.
-            for j in range(count):
-                other = candidates[j, y]
-                for x in range(columns):
-                    off = (other[x] - here[x]) * scale[x]
-                    weight = max(one - off * off, zero)
-                    votes[x] += weight
-                    total[x] += weight * other[x]
-            for x in range(columns):
-                if here[x] > zero and votes[x] > most[x]:
-                    most[x] = votes[x]
-                    out[y, x] = total[x] / votes[x]
+        for x in range(0, columns, LANES):
+            most = best = full(0)
+            for i in range(count):
+                here = load(candidates, i, y, x)
+                scale = 1 / max(here * tolerance, 1e-12)
+                votes = total = full(0)
+                # Unknown candidates, which are 0, are too far off to count.
+                for j in range(count):
+                    other = load(candidates, j, y, x)
+                    off = (other - here) * scale
+                    weight = max(1 - off * off, 0)
+                    votes, total = votes + weight, total + weight * other
+                better = (here > 0) & (votes > most)
+                most, best = where(better, votes, most), where(better, total, best)
+            store(best / max(most, 1), out, y, x)

@@ -6,7 +6,15 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    LANES,
+    gather,
+    kernel,
+    load,
+    ramp,
+    store,
+    where,
+)
 
 __all__ = ["count_agreement", "drop_speckles"]
 
@@ -22,32 +30,24 @@ def count_agreement(near, others, A, b, tolerance, out):
     of its neighbors, to whose pixels A [N, 3, 3] and b [N, 3] map.
     """
     count, rows, columns = others.shape
-    for y in range(rows):
-        v = y + 0.5
-        for x in range(columns):
-            u = x + 0.5
-            w = near[y, x]
-            out[y, x] = 0
-            if w <= 0:
-                continue
-            for k in range(count):
-                qz = A[k, 2, 0] * u + A[k, 2, 1] * v + A[k, 2, 2] + w * b[k, 2]
-                if qz <= 1e-6:
-                    continue
-                qx = (A[k, 0, 0] * u + A[k, 0, 1] * v + A[k, 0, 2] + w * b[k, 0]) / qz
-                qy = (A[k, 1, 0] * u + A[k, 1, 1] * v + A[k, 1, 2] + w * b[k, 1]) / qz
-                column, row = int(np.floor(qx)), int(np.floor(qy))
-                if column < 0 or row < 0 or column >= columns or row >= rows:
-                    continue
-                other = others[k, row, column]
-                if other <= 0:
-                    continue
+    votes = np.zeros((rows, columns), np.float32)
+    out[:] = 0
+    for k in range(count):
+        other, a, t = others[k], A[k], b[k]
+        for y in range(rows):
+            v = y + 0.5
+            x0, y0, z0 = a[0, 1] * v + a[0, 2], a[1, 1] * v + a[1, 2], a[2, 1] * v + a[2, 2]
+            for x in range(0, columns, LANES):
+                u, w = ramp(x + 0.5), load(near, y, x)
+                qz = a[2, 0] * u + z0 + w * t[2]
+                qx, qy = (a[0, 0] * u + x0 + w * t[0]) / qz, (a[1, 0] * u + y0 + w * t[1]) / qz
+                seen = (qz > 1e-6) & (qx >= 0) & (qy >= 0) & (qx < columns) & (qy < rows)
                 # The point's depth in the other view is qz / w: ratio of its depth to the map's.
-                ratio = qz / w * other
-                if abs(ratio - 1) < tolerance:
-                    out[y, x] += 1
-                elif ratio < 1 - 3 * tolerance:
-                    out[y, x] -= 1
+                ratio = qz / w * gather(other, qx, qy)
+                vote = where(abs(ratio - 1) < tolerance, 1, where(ratio < 1 - 3 * tolerance, -1, 0))
+                total = load(votes, y, x) + where(seen & (w > 0) & (ratio > 0), vote, 0)
+                store(total, votes, y, x)
+                store(total, out, y, x)
 
 
 def drop_speckles(

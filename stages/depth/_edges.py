@@ -11,7 +11,15 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    LANES,
+    full,
+    kernel,
+    load,
+    smallest,
+    store,
+    where,
+)
 
 __all__ = ["follow_colors", "near_rims"]
 
@@ -31,7 +39,9 @@ def follow_colors(near: Map, colors: npt.NDArray[np.uint8]) -> Map:
     beside = cv2.dilate(_jumps(near), window)
     middle = np.sqrt(cv2.erode(near, window) * cv2.dilate(near, window))
     out = np.empty_like(near)
-    _take_sides(near, colors, beside, middle, out)
+    padded = np.zeros((4, len(near), near.shape[1] + 2 * RADIUS), np.float32)
+    padded[..., RADIUS:-RADIUS] = near, *cv2.split(colors)
+    _take_sides(padded, middle * beside, out)
     return cv2.medianBlur(out, 3)
 
 
@@ -51,33 +61,30 @@ def _jumps(near: Map) -> npt.NDArray[np.uint8]:
 
 
 @kernel()
-def _take_sides(near, colors, beside, middle, out):
-    """Move pixels near an edge to its other side if more pixels of similar color are there."""
-    rows, columns = near.shape
-    zero, one, alike = np.float32(0), np.float32(1), np.float32(1 / ALIKE)
+def _take_sides(pixels, middle, out):
+    """Move pixels near an edge to its other side if more pixels of similar color are there.
+
+    `pixels` [4, H, RADIUS + W + RADIUS] are inverse depth, red, green and blue, 0 in the margins.
+    `middle` [H, W] is an inverse depth between the two sides, 0 where there is no edge.
+    """
+    rows, columns = middle.shape
     for y in range(rows):
-        for x in range(columns):
-            out[y, x] = near[y, x]
-            if not beside[y, x]:
-                continue
-            red, green, blue = colors[y, x]
-            front, back, front_sum, back_sum = zero, zero, zero, zero
-            for v in range(max(y - RADIUS, 0), min(y + RADIUS + 1, rows), STRIDE):
-                for u in range(max(x - RADIUS, 0), min(x + RADIUS + 1, columns), STRIDE):
-                    r, g, b = colors[v, u]
-                    unlike = abs(int(r) - int(red)) + abs(int(g) - int(green))
-                    unlike += abs(int(b) - int(blue))
-                    share = np.float32(unlike) * alike
-                    share *= share
-                    weight = one / (one + share * share)
-                    if near[v, u] > middle[y, x]:
-                        front += weight
-                        front_sum += weight * near[v, u]
-                    else:
-                        back += weight
-                        back_sum += weight * near[v, u]
-            if near[y, x] > middle[y, x]:
-                if back > front:
-                    out[y, x] = back_sum / back
-            elif front > back:
-                out[y, x] = front_sum / front
+        for x in range(0, columns, LANES):
+            at, between = x + RADIUS, load(middle, y, x)
+            near = load(pixels, 0, y, at)
+            if smallest(0 - between) < 0:
+                other_side = own_side = total = full(0)
+                for v in range(max(y - RADIUS, 0), min(y + RADIUS + 1, rows), STRIDE):
+                    for u in range(at - RADIUS, at + RADIUS + 1, STRIDE):
+                        unlike, there = full(0), load(pixels, 0, v, u)
+                        for channel in range(1, 4):
+                            unlike += abs(
+                                load(pixels, channel, v, u) - load(pixels, channel, y, at)
+                            )
+                        share = unlike * unlike * (1 / ALIKE**2)
+                        weight = where(there > 0, 1 / (1 + share * share), 0)
+                        across = where((there - between) * (near - between) < 0, weight, 0)
+                        other_side, own_side = other_side + across, own_side + (weight - across)
+                        total += across * there
+                near = where(other_side > own_side, total / other_side, near)
+            store(near, out, y, x)

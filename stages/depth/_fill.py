@@ -12,7 +12,9 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    kernel,
+)
 
 __all__ = ["extended", "filled"]
 

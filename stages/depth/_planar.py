@@ -8,11 +8,18 @@ planes instead of means).
 
 from __future__ import annotations
 
-import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    LANES,
+    full,
+    kernel,
+    load,
+    ramp,
+    store,
+    where,
+)
 
 __all__ = ["smooth_planes"]
 
@@ -30,86 +37,81 @@ def smooth_planes(near: Map, weight: Map, radius: int) -> Map:
 
     `weight` float32 [H, W], above 0, is the information of each pixel.
     """
-    unit = np.float32(np.median(near))
-    moments = np.empty((*near.shape, 10), np.float32)
-    _moments(near / unit, weight, moments)
-    side = 2 * radius + 1
-    moments = cv2.blur(moments, (side, side), borderType=cv2.BORDER_CONSTANT)
-    planes = np.empty((4, *near.shape), np.float32)
-    _fit(moments, planes)
-    out = np.empty_like(near)
-    _choose(near / unit, planes, radius, out)
-    return out * unit
-
-
-@kernel()
-def _moments(near, weight, out):
-    """Fill `out` [H, W, 10] with the weighted moments needed to fit a plane."""
     rows, columns = near.shape
-    for y in range(rows):
-        for x in range(columns):
-            m, w = weight[y, x], near[y, x]
-            # Relative to the image center, to keep the products small.
-            u, v = np.float32(x - columns // 2), np.float32(y - rows // 2)
-            row = out[y, x]
-            row[0], row[1], row[2], row[3] = m, m * u, m * v, m * w
-            row[4], row[5], row[6] = m * u * u, m * u * v, m * v * v
-            row[7], row[8], row[9] = m * u * w, m * v * w, m * w * w
+    # Windows whose center is outside the image have an infinite error.
+    planes = np.full((rows, 4, columns + 2 * radius), np.inf, np.float32)
+    _fit(near, weight, radius, planes)
+    out = np.empty_like(near)
+    _choose(near, planes, radius, out)
+    return out
 
 
 @kernel()
-def _fit(moments, planes):
-    """Fill `planes` [4, H, W]: value at the window's center, slopes, squared relative error."""
-    rows, columns = moments.shape[:2]
+def _sum_columns(near, weight, y, radius, sums):
+    """Fill `sums` [6, radius + W + radius] with the weighted moments of the rows around row y."""
+    rows, columns = near.shape
+    for x in range(0, columns, LANES):
+        total = v = vv = w = vw = ww = full(0)
+        for row in range(max(y - radius, 0), min(y + radius + 1, rows)):
+            one, value, down = load(weight, row, x), load(near, row, x), full(row - y)
+            total, v, vv = total + one, v + one * down, vv + one * down * down
+            w, vw, ww = w + one * value, vw + one * value * down, ww + one * value * value
+        for k, moment in enumerate((total, v, vv, w, vw, ww)):
+            store(moment, sums, k, x + radius)
+
+
+@kernel()
+def _fit(near, weight, radius, planes):
+    """Fit a plane to each window, in coordinates u, v from its center; w is the inverse depth.
+
+    Fills `planes` [H, 4, radius + W + radius]: value at the center, slopes, squared relative error.
+    """
+    rows, columns = near.shape
+    sums = np.zeros((6, columns + 2 * radius), np.float32)
     for y in range(rows):
-        for x in range(columns):
-            row = moments[y, x]
-            share = 1 / row[0]
-            u, v, w = row[1] * share, row[2] * share, row[3] * share
+        _sum_columns(near, weight, y, radius, sums)
+        for x in range(0, columns, LANES):
+            total = u = v = w = uu = uv = vv = uw = vw = ww = full(0)
+            right = full(-radius)
+            for at in range(x, x + 2 * radius + 1):
+                one, its_v, its_w = load(sums, 0, at), load(sums, 1, at), load(sums, 3, at)
+                total, u, uu = total + one, u + one * right, uu + one * right * right
+                v, uv, w, uw = v + its_v, uv + its_v * right, w + its_w, uw + its_w * right
+                vv, vw, ww = vv + load(sums, 2, at), vw + load(sums, 4, at), ww + load(sums, 5, at)
+                right += 1
+            share = 1 / total
+            u, v, w = u * share, v * share, w * share
             # A pixel's own width keeps windows solvable in which one row or column has all weight.
-            uu, vv = row[4] * share - u * u + 0.5, row[6] * share - v * v + 0.5
-            uv = row[5] * share - u * v
-            uw, vw = row[7] * share - u * w, row[8] * share - v * w
-            determinant = uu * vv - uv * uv
-            across = (vv * uw - uv * vw) / determinant
-            down = (uu * vw - uv * uw) / determinant
-            rest = row[9] * share - w * w - across * uw - down * vw
-            planes[0, y, x] = w + across * (x - columns // 2 - u) + down * (y - rows // 2 - v)
-            planes[1, y, x] = across
-            planes[2, y, x] = down
-            planes[3, y, x] = max(rest, 0.0) / (w * w)
+            uu, vv = uu * share - u * u + 0.5, vv * share - v * v + 0.5
+            uv, uw, vw = uv * share - u * v, uw * share - u * w, vw * share - v * w
+            inverse = 1 / (uu * vv - uv * uv)
+            across, down = (vv * uw - uv * vw) * inverse, (uu * vw - uv * uw) * inverse
+            error = max(ww * share - w * w - across * uw - down * vw, 0) / (w * w)
+            store(w - across * u - down * v, planes, y, 0, x + radius)
+            store(across, planes, y, 1, x + radius)
+            store(down, planes, y, 2, x + radius)
+            store(where(ramp(x) < columns, error, np.inf), planes, y, 3, x + radius)
 
 
 @kernel()
 def _choose(near, planes, radius, out):
     """Fill `out` [H, W] from the best of the windows centered 0 or `radius` px away."""
     rows, columns = near.shape
-    zero, one, own = np.float32(0), np.float32(1), np.float32(OWN)
-    least = np.empty(columns, np.float32)
-    values, errors = np.empty(columns, np.float32), np.empty(columns, np.float32)
     for y in range(rows):
-        out[y] = near[y]
-        least[:] = np.inf
-        for i in range(-1, 2):
-            row = y + i * radius
-            if row < 0 or row >= rows:
-                continue
-            for j in range(-1, 2):
-                across, down = np.float32(j * radius), np.float32(i * radius)
-                # Unsigned, since negative indices would count from the end, which prevents SIMD.
-                first = np.uintp(max(-j * radius, 0))
-                last = np.uintp(min(columns - j * radius, columns))
-                beside = np.uintp(j * radius)
-                apart = np.float32(APART * (i * i + j * j))
-                for x in range(first, last):
-                    values[x] = planes[0, row, x + beside] - (
-                        across * planes[1, row, x + beside] + down * planes[2, row, x + beside]
-                    )
-                for x in range(first, last):
-                    change = values[x] / near[y, x] - one
-                    error = planes[3, row, x + beside] + apart + own * change * change
-                    errors[x] = error if values[x] > zero else np.float32(np.inf)
-                for x in range(first, last):
-                    out[y, x] = values[x] if errors[x] < least[x] else out[y, x]
-                for x in range(first, last):
-                    least[x] = min(errors[x], least[x])
+        for x in range(0, columns, LANES):
+            best, least = load(near, y, x), full(np.inf)
+            depth = 1 / best
+            for i in range(-1, 2):
+                row = y + i * radius
+                if row < 0 or row >= rows:
+                    continue
+                for j in range(-1, 2):
+                    at = x + (j + 1) * radius
+                    slope = j * load(planes, row, 1, at) + i * load(planes, row, 2, at)
+                    value = load(planes, row, 0, at) - radius * slope
+                    change = value * depth - 1
+                    error = load(planes, row, 3, at) + APART * (i * i + j * j)
+                    error += OWN * change * change
+                    better = (value > 0) & (error < least)
+                    best, least = where(better, value, best), where(better, error, least)
+            store(best, out, y, x)

@@ -13,9 +13,17 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    LANES,
+    bilinear,
+    full,
+    kernel,
+    load,
+    ramp,
+    store,
+    where,
+)
 from stages.depth._rig import Rig
-from stages.depth._sampling import load_corners
 
 __all__ = ["SUPPORT", "expected_error", "refine", "trust"]
 
@@ -55,9 +63,11 @@ def refine(
     mean = cv2.blur(image, (side, side))
     spread = np.maximum(cv2.blur(image * image, (side, side)) - mean * mean, 0)
     evidence = np.zeros((4, *near.shape), np.float32)
+    warped = np.empty((len(near), 4, near.shape[1]), np.float32)
     for j in neighbors:
         A, b = (x.astype(np.float32) for x in rig.relative(i, j, scale))
-        _compare(image, spread, gray[j], A, b, near, radius, evidence)
+        _warp(image, gray[j], A, b, near, warped)
+        _compare(warped, spread, radius, evidence)
     out = np.empty_like(near)
     _step(near, evidence, out)
     return out, evidence
@@ -79,113 +89,92 @@ def trust(evidence: Map) -> Map:
 
 
 @kernel()
-def _sample_row(image, other, A, b, near, y, products, steepness, position, shares, corners):
-    """Compare row y with the other view, warped to it through the inverse depths `near`.
+def _warp(image, other, A, b, near, out):
+    """Compare the view with another one, warped to it through the inverse depths `near`.
 
-    Fills `products` [6, W]: 1 inside the other image, difference, gradient, and the three products
-    of these two; and `steepness` [W], the squared motion in px per relative change of depth.
-
-    `position` int32 [W], `shares` [5, W] and `corners` [4, W] are overwritten.
+    Fills `out` [H, 4, W]: 1 inside the other image, difference, gradient, and the squared motion in
+    px per relative change of depth; all 0 outside.
     """
-    rows, columns = other.shape
-    width = np.int32(columns)
-    zero, one, half, least = np.float32(0), np.float32(1), np.float32(0.5), np.float32(1e-6)
-    right, bottom = np.float32(columns - 1.001), np.float32(rows - 1.001)
-    v = np.float32(y + 0.5)
-    x0, y0, z0 = A[0, 1] * v + A[0, 2], A[1, 1] * v + A[1, 2], A[2, 1] * v + A[2, 2]
-    for x in range(columns):
-        u = np.float32(x) + half
-        w = near[y, x]
-        qz = A[2, 0] * u + z0 + w * b[2]
-        seen = (qz > least) & (w > zero)
-        shrink = one / max(qz, least)
-        qx = (A[0, 0] * u + x0 + w * b[0]) * shrink
-        qy = (A[1, 0] * u + y0 + w * b[1]) * shrink
-        shares[3, x] = (b[0] - qx * b[2]) * shrink * w
-        shares[4, x] = (b[1] - qy * b[2]) * shrink * w
-        qx, qy = qx - half, qy - half
-        seen = seen & (qx >= zero) & (qy >= zero) & (qx <= right) & (qy <= bottom)
-        shares[0, x] = one if seen else zero
-        # In this order, what is not a number becomes 0.
-        qx, qy = min(max(zero, qx), right), min(max(zero, qy), bottom)
-        column, line = np.int32(qx), np.int32(qy)
-        shares[1, x], shares[2, x] = qx - np.float32(column), qy - np.float32(line)
-        position[x] = line * width + column
-    load_corners(other.reshape(-1), width, position, corners)
-    for x in range(columns):
-        seen, fx, fy, sx, sy = shares[0, x], shares[1, x], shares[2, x], shares[3, x], shares[4, x]
-        p, r = corners[0, x], corners[2, x]
-        across, low_across = corners[1, x] - p, corners[3, x] - r
-        top, low = p + fx * across, r + fx * low_across
-        gradient = ((across + fy * (low_across - across)) * sx + (low - top) * sy) * seen
-        difference = (image[y, x] - (top + fy * (low - top))) * seen
-        products[0, x] = seen
-        products[1, x] = difference
-        products[2, x] = gradient
-        products[3, x] = difference * difference
-        products[4, x] = difference * gradient
-        products[5, x] = gradient * gradient
-    for x in range(columns):
-        steepness[x] = shares[3, x] * shares[3, x] + shares[4, x] * shares[4, x]
+    rows, columns = image.shape
+    ax, ay, az, bx, by, bz = A[0, 0], A[1, 0], A[2, 0], b[0], b[1], b[2]
+    for y in range(rows):
+        v = y + 0.5
+        x0, y0, z0 = A[0, 1] * v + A[0, 2], A[1, 1] * v + A[1, 2], A[2, 1] * v + A[2, 2]
+        for x in range(0, columns, LANES):
+            u, w = ramp(x + 0.5), load(near, y, x)
+            qz = az * u + z0 + w * bz
+            shrink = 1 / qz
+            qx, qy = (ax * u + x0 + w * bx) * shrink, (ay * u + y0 + w * by) * shrink
+            store(where((qz > 1e-6) & (w > 0), qx - 0.5, -1), out, y, 0, x)
+            store(qy - 0.5, out, y, 1, x)
+            store((bx - qx * bz) * shrink * w, out, y, 2, x)
+            store((by - qy * bz) * shrink * w, out, y, 3, x)
+        # In a loop of their own, the loads do not wait for the divisions.
+        for x in range(0, columns, LANES):
+            qx, qy = load(out, y, 0, x), load(out, y, 1, x)
+            sx, sy = load(out, y, 2, x), load(out, y, 3, x)
+            seen = (min(qx, qy) >= 0) & (qx <= columns - 1.001) & (qy <= rows - 1.001)
+            value, by_x, by_y = bilinear(other, qx, qy)
+            store(where(seen, 1, 0), out, y, 0, x)
+            store(where(seen, load(image, y, x) - value, 0), out, y, 1, x)
+            store(where(seen, by_x * sx + by_y * sy, 0), out, y, 2, x)
+            store(where(seen, sx * sx + sy * sy, 0), out, y, 3, x)
 
 
 @kernel()
-def _compare(image, spread, other, A, b, near, radius, evidence):
+def _add_row(warped, sign, radius, sums):
+    """Add a warped row [4, W] to the sums [6, radius + W + radius], or subtract it."""
+    for x in range(0, warped.shape[1], LANES):
+        inside, difference, gradient = load(warped, 0, x), load(warped, 1, x), load(warped, 2, x)
+        at = x + radius
+        store(load(sums, 0, at) + sign * inside, sums, 0, at)
+        store(load(sums, 1, at) + sign * difference, sums, 1, at)
+        store(load(sums, 2, at) + sign * gradient, sums, 2, at)
+        store(load(sums, 3, at) + sign * difference * difference, sums, 3, at)
+        store(load(sums, 4, at) + sign * difference * gradient, sums, 4, at)
+        store(load(sums, 5, at) + sign * gradient * gradient, sums, 5, at)
+
+
+@kernel()
+def _compare(warped, spread, radius, evidence):
     """Add one neighbor to the evidence; `spread` [H, W] is the variance of the image's windows.
 
     The sums over the rows of a window are updated from one row to the next.
     """
-    rows, columns = image.shape
+    rows, columns = spread.shape
     side = 2 * radius + 1
-    zero, one, area = np.float32(0), np.float32(1), np.float32(side * side)
-    noise = np.float32(2 * NOISE * NOISE)
-    ring, old = np.zeros((side, 6, columns), np.float32), np.zeros((6, columns), np.float32)
-    steep = np.zeros((side, columns), np.float32)
-    down = np.zeros((6, columns + 2 * radius), np.float32)
-    total = np.zeros((6, columns), np.float32)
-    weights = np.zeros(columns, np.float32)
-    position = np.zeros(columns, np.int32)
-    shares, corners = np.zeros((5, columns), np.float32), np.zeros((4, columns), np.float32)
+    sums = np.zeros((6, columns + 2 * radius), np.float32)
     for y in range(-radius, rows):
-        below = y + radius
-        new = ring[below % side]
-        old[:] = new
-        if below < rows:
-            _sample_row(image, other, A, b, near, below, new, steep[below % side], position, shares,
-                        corners)  # fmt: skip
-        else:
-            new[:] = 0
-        for k in range(6):
-            for x in range(columns):
-                down[k, x + radius] += new[k, x] - old[k, x]
+        if y + radius < rows:
+            _add_row(warped[y + radius], 1.0, radius, sums)
+        if y > radius:
+            _add_row(warped[y - radius - 1], -1.0, radius, sums)
         if y < 0:
             continue
-        for k in range(6):
-            for x in range(columns):
-                total[k, x] = down[k, x]
-            for r in range(1, side):
-                for x in range(columns):
-                    total[k, x] += down[k, x + r]
-        here = y % side
-        for x in range(columns):
-            count = max(total[0, x], one)
-            mean = total[1, x] / count
-            unlike = (total[3, x] / count - mean * mean) / (np.float32(2) * spread[y, x] + noise)
-            unlike = min(unlike / np.float32(WORST), one)
+        for x in range(0, columns, LANES):
+            count = difference = gradient = squares = slopes = information = full(0)
+            for at in range(x, x + side):
+                count += load(sums, 0, at)
+                difference += load(sums, 1, at)
+                gradient += load(sums, 2, at)
+                squares += load(sums, 3, at)
+                slopes += load(sums, 4, at)
+                information += load(sums, 5, at)
+            share = 1 / max(count, 1)
+            mean = difference * share
+            most = 2 * WORST * (load(spread, y, x) + NOISE * NOISE)
+            unlike = min((squares * share - mean * mean) / most, 1)
             # Tukey's biweight, less where a part of the window is outside.
-            weight = one - unlike * unlike
-            weight *= weight * count / area
-            seen = (ring[here, 0, x] > zero) & (count >= np.float32(LEAST_INSIDE) * area)
-            weights[x] = weight if seen else zero
-        for x in range(columns):
-            slope = total[2, x] / max(total[0, x], one)
-            total[4, x] -= total[1, x] * slope
-            total[5, x] = max(total[5, x] - total[2, x] * slope, zero)
-        for x in range(columns):
-            evidence[0, y, x] += weights[x] * total[4, x]
-            evidence[1, y, x] += weights[x] * total[5, x]
-            evidence[2, y, x] += weights[x] * steep[here, x]
-            evidence[3, y, x] += weights[x]
+            weight = 1 - unlike * unlike
+            weight *= weight * count * load(warped, y, 0, x) * (1 / side**2)
+            weight = where(count >= LEAST_INSIDE * side**2, weight, 0)
+            slopes = weight * (slopes - mean * gradient)
+            information = weight * max(information - gradient * gradient * share, 0)
+            steepness = weight * load(warped, y, 3, x)
+            store(load(evidence, SLOPES, y, x) + slopes, evidence, SLOPES, y, x)
+            store(load(evidence, INFORMATION, y, x) + information, evidence, INFORMATION, y, x)
+            store(load(evidence, STEEPNESS, y, x) + steepness, evidence, STEEPNESS, y, x)
+            store(load(evidence, SUPPORT, y, x) + weight, evidence, SUPPORT, y, x)
 
 
 @kernel()

@@ -14,6 +14,7 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
+from stages._kernels.simd import kernel
 from stages.depth._rig import Rig
 
 __all__ = ["Plane", "continued", "find_planes"]
@@ -46,15 +47,16 @@ class Plane:
     """[3], of unit length."""
     offset: float
 
-    def seen_from(self, rig: Rig, i: int, scale: float, shape: tuple[int, ...]) -> Map:
-        """Return its inverse depth in view i, float32 [H, W]; not above 0 where it is invisible."""
+    def holds(self, xyz: Floats, normals: Floats, reach: Floats) -> Mask:
+        """Return which points [N, 3] are within their `reach` [N] of it, and parallel to it."""
+        close = np.abs(xyz @ self.normal - self.offset) < reach
+        return close & (np.abs(normals @ self.normal) > PARALLEL)
+
+    def seen_from(self, rig: Rig, i: int, scale: float) -> Floats:
+        """Return [3] whose product with a pixel (u, v, 1) of view i is its inverse depth there."""
         T = rig.T_camera_world[i]
         normal = T[:3, :3] @ self.normal
-        u, v, one = (
-            normal @ np.linalg.inv(_matrix(rig, i, scale)) / (self.offset + normal @ T[:3, 3])
-        )
-        rows, columns = (np.arange(n) + 0.5 for n in shape)
-        return (u * columns + (v * rows + one)[:, None]).astype(np.float32)
+        return normal @ rig.K_inverse[i] / (scale, scale, 1) / (self.offset + normal @ T[:3, 3])
 
 
 def find_planes(
@@ -74,16 +76,13 @@ def find_planes(
     planes = list[Plane]()
     while len(planes) < MOST_PLANES and len(xyz) >= least:
         tried = random.integers(len(xyz), size=TRIES)
-        axes, offsets = normals[tried], np.sum(xyz[tried] * normals[tried], axis=1)
-        on = np.abs(xyz @ axes.T - offsets) < reach[:, None]
-        on &= np.abs(normals @ axes.T) > PARALLEL
-        mine = on[:, np.argmax(np.count_nonzero(on, axis=0))]
+        best = tried[np.argmax(_support(np.vstack([xyz.T, normals.T, reach]).copy(), tried))]
+        mine = Plane(normals[best], xyz[best] @ normals[best]).holds(xyz, normals, reach)
         if np.count_nonzero(mine) < least:
             break
         for _ in range(4):
             plane = _fit(xyz[mine], reach[mine])
-            mine = np.abs(xyz @ plane.normal - plane.offset) < reach
-            mine &= np.abs(normals @ plane.normal) > PARALLEL
+            mine = plane.holds(xyz, normals, reach)
             if np.count_nonzero(mine) < least:
                 return planes
         planes.append(plane)
@@ -99,20 +98,49 @@ def continued(rig: Rig, i: int, planes: list[Plane], near: Map, sure: Mask, scal
     out = np.zeros_like(near)
     if not planes or not sure.any():
         return out
-    maps = np.stack([plane.seen_from(rig, i, scale, near.shape) for plane in planes])
-    off = np.abs(maps / near - 1)
-    best = np.argmin(off, axis=0)
-    label = np.where(np.min(off, axis=0) < TOLERANCE, best, -1)
     distance, nearest = cv2.distanceTransformWithLabels(
         (~sure).astype(np.uint8), cv2.DIST_L2, 3, labelType=cv2.DIST_LABEL_PIXEL
     )
-    of_nearest = np.full(nearest.max() + 1, -1)
-    of_nearest[nearest[sure]] = label[sure]
-    label = of_nearest[nearest]
-    for k, plane in enumerate(maps):
-        here = (label == k) & ~sure & (distance < REACH * near.shape[1]) & (plane > 0)
-        out[here] = plane[here]
+    of_label = np.zeros(nearest.max() + 1, np.int64)
+    of_label[nearest[sure]] = np.flatnonzero(sure)
+    source = np.where(~sure & (distance < REACH * near.shape[1]), of_label[nearest], -1)
+    _continue(np.stack([plane.seen_from(rig, i, scale) for plane in planes]), near, source, out)
     return out
+
+
+@kernel()
+def _continue(planes, near, source, out):
+    """Give each pixel the plane [P, 3] of the pixel whose number is its `source`; -1 for none."""
+    rows, columns = near.shape
+    for y in range(rows):
+        for x in range(columns):
+            if source[y, x] < 0:
+                continue
+            row, column = divmod(source[y, x], columns)
+            least = TOLERANCE * near[row, column]
+            for k in range(len(planes)):
+                a, b, c = planes[k, 0], planes[k, 1], planes[k, 2]
+                off = abs(a * (column + 0.5) + b * (row + 0.5) + c - near[row, column])
+                if off < least:
+                    least, out[y, x] = off, max(a * (x + 0.5) + b * (y + 0.5) + c, 0)
+
+
+@kernel()
+def _support(points, tried):
+    """Return how many points the plane through each `tried` one holds.
+
+    `points` [7, N] are position, normal and reach.
+    """
+    counts = np.zeros(len(tried), np.int64)
+    for k, i in enumerate(tried):
+        a, b, c = points[3, i], points[4, i], points[5, i]
+        offset, count = a * points[0, i] + b * points[1, i] + c * points[2, i], 0
+        for n in range(points.shape[1]):
+            off = a * points[0, n] + b * points[1, n] + c * points[2, n] - offset
+            cosine = a * points[3, n] + b * points[4, n] + c * points[5, n]
+            count += (abs(off) < points[6, n]) & (abs(cosine) > PARALLEL)
+        counts[k] = count
+    return counts
 
 
 def _matrix(rig: Rig, i: int, scale: float) -> Floats:

@@ -13,15 +13,27 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._kernels import kernel
+from stages._kernels.simd import (
+    LANES,
+    SHORT_LANES,
+    bilinear,
+    full,
+    gather,
+    kernel,
+    load,
+    ramp,
+    smallest,
+    store,
+    where,
+)
 from stages.depth._rig import Rig
-from stages.depth._sampling import load_corners
 
 __all__ = ["SURFACE_STEP", "WORST", "enlarge", "shrink", "sweep"]
 
 RADIUS = 2
-"""Radius of the matching window of 5x5 px; the kernel unrolls its sums."""
-AREA = np.float32((2 * RADIUS + 1) ** 2)
+"""Radius of the matching window of 5x5 px."""
+SIDE = 2 * RADIUS + 1
+AREA = np.float32(SIDE**2)
 FLAT = AREA * np.float32(4)
 """Variance of 2 gray levels of noise per pixel, so that flat windows do not correlate."""
 LEAST_PLANES = 16
@@ -32,218 +44,166 @@ WORST = 127
 STEP_COST, JUMP_COST = 40, 200
 """Semi-global penalties for a change by one plane and by more, on the scale of WORST. Measured
 against 12 and 60: a bowl with little texture keeps a seventh more pixels, a room loses none."""
+UNREACHABLE = np.int16(4000)
+"""Cost of a path through a plane that does not exist; eight of them fit into an int16."""
 
 
-@kernel()
-def _warp_row(other, A, b, near, y, row, inside, position, share, corners):
-    """Fill `row` [columns] with `other` warped to row y through the plane; `inside` is 1 or 0.
-
-    `position` int32 [columns], `share` [2, columns] and `corners` [4, columns] are overwritten.
-    """
-    rows, columns = other.shape
-    width = np.int32(columns)
-    zero, one, half, least = np.float32(0), np.float32(1), np.float32(0.5), np.float32(1e-6)
-    right, bottom = np.float32(columns - 1.001), np.float32(rows - 1.001)
-    v = np.float32(y + 0.5)
-    x0, y0, z0 = A[0, 1] * v + A[0, 2], A[1, 1] * v + A[1, 2], A[2, 1] * v + A[2, 2]
-    x0, y0, z0 = x0 + near * b[0], y0 + near * b[1], z0 + near * b[2]
-    for x in range(columns):
-        u = np.float32(x) + half
-        qz = A[2, 0] * u + z0
-        shrink = one / max(qz, least)
-        qx = (A[0, 0] * u + x0) * shrink - half
-        qy = (A[1, 0] * u + y0) * shrink - half
-        seen = (qz > least) & (qx >= zero) & (qy >= zero) & (qx <= right) & (qy <= bottom)
-        inside[x] = one if seen else zero
-        # In this order, what is not a number becomes 0.
-        qx, qy = min(max(zero, qx), right), min(max(zero, qy), bottom)
-        column, line = np.int32(qx), np.int32(qy)
-        share[0, x], share[1, x] = qx - np.float32(column), qy - np.float32(line)
-        position[x] = line * width + column
-    load_corners(other.reshape(-1), width, position, corners)
-    for x in range(columns):
-        p, r = corners[0, x], corners[2, x]
-        top = p + share[0, x] * (corners[1, x] - p)
-        low = r + share[0, x] * (corners[3, x] - r)
-        row[x] = (top + share[1, x] * (low - top)) * inside[x]
-
-
-@kernel()
-def _correlate(image, others, A, b, planes, cost):
-    """Fill `cost` uint8 [H, W, D] with the mean of the two lowest costs of the `others`.
+def _costs(image, others, A, b, planes) -> npt.NDArray[np.uint8]:
+    """Return the mean of the two lowest costs of the `others`, [H, W, D].
 
     `image` [H, W] and `others` [N, H, W] are gray, float32; A [N, 3, 3] and b [N, 3] map from the
-    view to the others; `planes` [D] are inverse depths.
-    """
-    rows, columns = image.shape
-    windows = np.empty((2, rows, columns), np.float32)
-    _statistics(image, windows)
-    lowest = np.empty((2, rows, columns), np.float32)
-    found = np.empty((len(planes), rows, columns), np.uint8)
-    half = np.float32(0.5)
-    share = half if len(others) > 1 else np.float32(0)
-    for d in range(len(planes)):
-        lowest[:] = np.float32(WORST)
-        for k in range(len(others)):
-            _compare(image, windows, others[k], A[k], b[k], planes[d], lowest)
-        for y in range(rows):
-            for x in range(columns):
-                low = lowest[0, y, x]
-                found[d, y, x] = np.uint8(low + share * (lowest[1, y, x] - low) + half)
-    for y in range(rows):
-        for x in range(columns):
-            for d in range(len(planes)):
-                cost[y, x, d] = found[d, y, x]
-
-
-@kernel()
-def _statistics(image, windows):
-    """Fill [2, H, W] with the mean of each window, and its sum of squared deviations plus noise.
-
+    view to the others; `planes` are inverse depths. D is their number, rounded up to whole vectors.
     As everywhere in this file, the outermost pixels are repeated beyond the edges.
     """
-    rows, columns = image.shape
-    sums = np.empty((2, columns + 2 * RADIUS), np.float32)
-    for y in range(rows):
-        sums[:] = 0
-        for r in range(-RADIUS, RADIUS + 1):
-            line = image[min(max(y + r, 0), rows - 1)]
-            for x in range(columns):
-                sums[0, x + RADIUS] += line[x]
-                sums[1, x + RADIUS] += line[x] * line[x]
-        _repeat_edges(sums, columns)
-        for x in range(columns):
-            mean = _across(sums[0], x) / AREA
-            windows[0, y, x] = mean
-            windows[1, y, x] = _across(sums[1], x) - mean * mean * AREA + FLAT
+    mean, square = (
+        cv2.blur(values, (SIDE, SIDE), borderType=cv2.BORDER_REPLICATE)
+        for values in (image, image * image)
+    )
+    windows = np.stack([mean, AREA * (square - mean * mean) + FLAT])
+    cost = np.zeros((len(planes) + -len(planes) % SHORT_LANES, *image.shape), np.uint8)
+    _correlate(image, windows, others, A, b, planes, cost)
+    return cv2.transpose(cost.reshape(len(cost), -1)).reshape(*image.shape, -1)
 
 
 @kernel()
-def _compare(image, windows, other, A, b, near, lowest):
-    """Update the two lowest costs [2, H, W] with another view, warped through one plane.
+def _correlate(image, windows, others, A, b, planes, cost):
+    """Fill `cost` uint8 [D, H, W].
 
-    The sums over the rows of a window are updated from one row to the next. The loops are short:
-    LLVM uses SIMD only where few arrays might overlap.
+    `windows` [2, H, W] is the mean of each window, and its sum of squared deviations plus noise.
     """
     rows, columns = image.shape
-    worst, one, zero = np.float32(WORST), np.float32(1), np.float32(0)
-    size = 2 * RADIUS + 1
-    ring, inside = np.zeros((size + 1, columns), np.float32), np.zeros((size, columns), np.float32)
-    sums, costs = np.zeros((3, columns + 2 * RADIUS), np.float32), np.zeros(columns, np.float32)
-    position = np.zeros(columns, np.int32)
-    share, corners = np.zeros((2, columns), np.float32), np.zeros((4, columns), np.float32)
-    for y in range(-size, rows):
-        # Above the image, its first row is repeated.
-        below, above = min(max(y + RADIUS, 0), rows - 1), max(y - RADIUS - 1, 0)
-        fresh = (y + size) % size
-        new, old = ring[fresh], ring[size]
-        old[:] = new
-        if y + RADIUS > 0 or y == -size:
-            _warp_row(other, A, b, near, below, new, inside[fresh], position, share, corners)
-        else:
-            new[:] = ring[0]
-            inside[fresh] = inside[0]
-        now, before = image[below], image[above]
-        for x in range(columns):
-            sums[0, x + RADIUS] += new[x] - old[x]
-            sums[1, x + RADIUS] += new[x] * new[x] - old[x] * old[x]
-            sums[2, x + RADIUS] += new[x] * now[x] - old[x] * before[x]
-        if y < 0:
-            continue
-        _repeat_edges(sums, columns)
-        seen = inside[(y + size - RADIUS) % size]
-        for x in range(columns):
-            sj = _across(sums[0], x)
-            spread = _across(sums[1], x) - sj * sj / AREA + FLAT
-            ncc = (_across(sums[2], x) - sj * windows[0, y, x]) / np.sqrt(windows[1, y, x] * spread)
-            value = min(max(worst * (one - ncc), zero), worst)
-            costs[x] = value * seen[x] + worst * (one - seen[x])
-        best, second = lowest[0, y], lowest[1, y]
-        for x in range(columns):
-            second[x] = min(max(costs[x], best[x]), second[x])
-        for x in range(columns):
-            best[x] = min(costs[x], best[x])
+    lowest = np.empty((2, rows, columns), np.float32)
+    warped = np.empty((2, rows, columns), np.float32)
+    share = 0.5 if len(others) > 1 else 0.0
+    for d in range(len(planes)):
+        lowest[:] = WORST
+        for k in range(len(others)):
+            _warp(others[k], A[k], b[k], planes[d], warped)
+            _compare(image, windows, warped, lowest)
+        for y in range(rows):
+            for x in range(0, columns, LANES):
+                low = load(lowest, 0, y, x)
+                store(low + share * (load(lowest, 1, y, x) - low) + 0.5, cost, d, y, x)
 
 
 @kernel()
-def _repeat_edges(sums, columns):
-    """Replicate the outermost columns into the margins."""
-    for k in range(len(sums)):
-        for r in range(RADIUS):
-            sums[k, r] = sums[k, RADIUS]
-            sums[k, columns + RADIUS + r] = sums[k, columns + RADIUS - 1]
-
-
-@kernel(inline="always")
-def _across(line, x):
-    return line[x] + line[x + 1] + line[x + 2] + line[x + 3] + line[x + 4]
+def _warp(other, A, b, near, out):
+    """Fill `out` [2, H, W] with another view, warped through a plane, and 1 where it is inside."""
+    _, rows, columns = out.shape
+    ax, ay, az = A[0, 0], A[1, 0], A[2, 0]
+    for y in range(rows):
+        v = y + 0.5
+        x0, y0, z0 = A[0, 1] * v + A[0, 2], A[1, 1] * v + A[1, 2], A[2, 1] * v + A[2, 2]
+        x0, y0, z0 = x0 + near * b[0], y0 + near * b[1], z0 + near * b[2]
+        u = ramp(0.5)
+        for x in range(0, columns, LANES):
+            qz = az * u + z0
+            shrink = 1 / qz
+            qx, qy = (ax * u + x0) * shrink - 0.5, (ay * u + y0) * shrink - 0.5
+            store(where(qz > 1e-6, qx, -1), out, 0, y, x)
+            store(qy, out, 1, y, x)
+            u += LANES
+        # In a loop of their own, the loads do not wait for the divisions.
+        for x in range(0, columns, LANES):
+            qx, qy = load(out, 0, y, x), load(out, 1, y, x)
+            seen = (min(qx, qy) >= 0) & (qx <= columns - 1.001) & (qy <= rows - 1.001)
+            store(where(seen, bilinear(other, qx, qy)[0], 0), out, 0, y, x)
+            store(where(seen, 1, 0), out, 1, y, x)
 
 
 @kernel()
-def _aggregate(cost, image, total):
-    """Add the path costs along eight directions to `total` uint16 [H, W, D], in two passes."""
+def _compare(image, windows, warped, lowest):
+    """Update the two lowest costs [2, H, W] with a warped view."""
+    rows, columns = image.shape
+    sums = np.empty((3, columns + 2 * RADIUS), np.float32)
+    for y in range(rows):
+        for x in range(0, columns, LANES):
+            total = squares = products = full(0)
+            for r in range(SIDE):
+                row = min(max(y + r - RADIUS, 0), rows - 1)
+                value = load(warped, 0, row, x)
+                total += value
+                squares += value * value
+                products += value * load(image, row, x)
+            store(total, sums, 0, x + RADIUS)
+            store(squares, sums, 1, x + RADIUS)
+            store(products, sums, 2, x + RADIUS)
+        for k in range(3):
+            for r in range(RADIUS):
+                sums[k, r] = sums[k, RADIUS]
+                sums[k, columns + RADIUS + r] = sums[k, columns + RADIUS - 1]
+        for x in range(0, columns, LANES):
+            total = squares = products = full(0)
+            for r in range(SIDE):
+                total += load(sums, 0, x + r)
+                squares += load(sums, 1, x + r)
+                products += load(sums, 2, x + r)
+            spread = (squares - total * total * (1 / AREA) + FLAT) * load(windows, 1, y, x)
+            ncc = (products - total * load(windows, 0, y, x)) / np.sqrt(spread)
+            cost = max(WORST - WORST * ncc * load(warped, 1, y, x), 0)
+            best = load(lowest, 0, y, x)
+            store(min(max(cost, best), load(lowest, 1, y, x)), lowest, 1, y, x)
+            store(min(cost, best), lowest, 0, y, x)
+
+
+@kernel()
+def _aggregate(cost, count, image, total):
+    """Add the path costs along eight directions to `total` int16 [H, W, D], in two passes.
+
+    Only the first `count` planes exist; the others get a total that is above all of theirs.
+    """
     rows, columns, planes = cost.shape
-    far = np.uint16(20000)
-    # Paths from the left, upper left, above and upper right; mirrored in the second pass. They are
-    # kept for this row and the last one, with a margin on all sides.
-    paths = np.zeros((2, 4, columns + 2, planes + 2), np.uint16)
-    floors = np.zeros((2, 4, columns + 2), np.uint16)
-    for turn in range(2):
-        paths[:] = 0
-        floors[:] = 0
-        paths[:, :, :, 0] = far
-        paths[:, :, :, planes + 1] = far
+    unused = np.zeros(planes, np.int16)
+    unused[count:] = UNREACHABLE
+    # Paths are kept for this row and the last one, with a margin on all sides.
+    paths = np.empty((2, 4, columns + 2, planes + 2), np.int16)
+    floors = np.empty((2, 4, columns + 2), np.int16)
+    for ahead in (1, -1):
+        paths[:] = UNREACHABLE
+        floors[:] = UNREACHABLE
         for row in range(rows):
-            y = row if turn == 0 else rows - 1 - row
-            new = row % 2
-            for column in range(columns):
-                x = column if turn == 0 else columns - 1 - column
-                for way in range(4):
-                    dx = 0 if way == 2 else (1 if way == 3 else -1)
-                    last, from_column = new if way == 0 else 1 - new, column + dx + 1
-                    floor = floors[last, way, from_column]
+            y, new = row if ahead > 0 else rows - 1 - row, row % 2
+            # From the left, upper left, above and upper right; mirrored in the second pass.
+            for way, (dx, dy) in enumerate(((1, 0), (1, 1), (0, 1), (-1, 1))):
+                last, above = new ^ dy, image[min(max(y - ahead * dy, 0), rows - 1)]
+                before, after, here = paths[last, way], paths[new, way], image[y]
+                floor_before, floor_after = floors[last, way], floors[new, way]
+                costs, totals = cost[y], total[y]
+                for column in range(columns):
+                    x, source = column if ahead > 0 else columns - 1 - column, column + 1 - dx
                     # A jump is cheaper across an edge of the image.
-                    xp = x + (dx if turn == 0 else -dx)
-                    yp = y if way == 0 else (y - 1 if turn == 0 else y + 1)
-                    xp = min(max(xp, 0), columns - 1)
-                    yp = min(max(yp, 0), rows - 1)
-                    edge = abs(image[y, x] - image[yp, xp])
-                    jump = np.uint16(max(JUMP_COST * 8 / (8 + edge), STEP_COST + 6)) + floor
-                    least = far
-                    for d in range(planes):
-                        step = min(
-                            paths[last, way, from_column, d], paths[last, way, from_column, d + 2]
-                        ) + np.uint16(STEP_COST)
-                        same = paths[last, way, from_column, d + 1]
-                        path = min(min(same, step), jump) - floor + cost[y, x, d]
-                        paths[new, way, column + 1, d + 1] = path
-                        total[y, x, d] += path
+                    edge = abs(here[x] - above[min(max(x - ahead * dx, 0), columns - 1)])
+                    jump = max(int(JUMP_COST * 8 / (8 + edge)), STEP_COST + 6)
+                    floor, least = floor_before[source], full(UNREACHABLE)
+                    for d in range(0, planes, SHORT_LANES):
+                        step = min(load(before, source, d), load(before, source, d + 2)) + STEP_COST
+                        path = min(min(load(before, source, d + 1), step) - floor, jump)
+                        path = max(path + load(costs, x, d), load(unused, d))
+                        store(path, after, column + 1, d + 1)
+                        store(load(totals, x, d) + path, totals, x, d)
                         least = min(least, path)
-                    floors[new, way, column + 1] = least
+                    floor_after[column + 1] = smallest(least)
 
 
 @kernel()
 def _pick(total, cost, planes, max_cost, out):
     """Fill `out` float32 [H, W] with the inverse depth of lowest cost; 0 above `max_cost`."""
-    rows, columns, count = total.shape
+    rows, columns, padded = total.shape
+    numbers = np.arange(padded).astype(np.int16)
     for y in range(rows):
         for x in range(columns):
-            best = 0
-            for d in range(1, count):
-                if total[y, x, d] < total[y, x, best]:
-                    best = d
-            out[y, x] = 0
-            if cost[y, x, best] > max_cost:
-                continue
+            least, at = load(total, y, x, 0), load(numbers, 0)
+            for d in range(SHORT_LANES, padded, SHORT_LANES):
+                some = load(total, y, x, d)
+                least, at = min(some, least), where(some < least, load(numbers, d), at)
+            best = smallest(where(least <= smallest(least), at, padded))
             near = planes[best]
-            if 0 < best < count - 1:
-                left = np.float32(total[y, x, best - 1])
-                here = np.float32(total[y, x, best])
-                right = np.float32(total[y, x, best + 1])
+            if 0 < best < len(planes) - 1:
+                left, here, right = total[y, x, best - 1], total[y, x, best], total[y, x, best + 1]
                 bend = left - 2 * here + right
                 if bend > 0:
                     near += 0.5 * (left - right) / bend * (planes[1] - planes[0])
-            out[y, x] = near
+            out[y, x] = 0 if cost[y, x, best] > max_cost else near
 
 
 def shrink(image: npt.NDArray[np.uint8], size: tuple[int, int]) -> npt.NDArray[np.float32]:
@@ -300,10 +260,9 @@ def sweep(
     steps = np.linspace(lowest, highest, count, dtype=np.float32)
     # Gray values centered at zero keep the sums small, and so their differences accurate.
     others = np.stack([small[j] for j in neighbors]) - np.float32(128)
-    cost = np.empty((*image.shape, count), np.uint8)
-    _correlate(image - np.float32(128), others, A, b, steps, cost)
-    total = np.zeros(cost.shape, np.uint16)
-    _aggregate(cost, image, total)
+    cost = _costs(image - np.float32(128), others, A, b, steps)
+    total = np.zeros(cost.shape, np.int16)
+    _aggregate(cost, count, image, total)
     out = np.empty(image.shape, np.float32)
     _pick(total, cost, steps, max_cost, out)
     return out
@@ -317,18 +276,24 @@ def enlarge(near, size_ratio, tolerance, out):
     """
     h, w = near.shape
     rows, columns = out.shape
+    u = np.clip((np.arange(columns) + 0.5) * size_ratio[0] - 0.5, 0.0, w - 1.0)
+    left = np.minimum(np.floor(u), w - 2).astype(np.float32)
+    across = (u - left).astype(np.float32)
+    beside = np.empty((2, h, columns), np.float32)
+    for side in range(2):
+        for y in range(h):
+            for x in range(0, columns, LANES):
+                store(gather(near, load(left, x) + side, full(y)), beside, side, y, x)
     for y in range(rows):
         v = min(max((y + 0.5) * size_ratio[1] - 0.5, 0.0), h - 1.0)
         y0 = min(int(v), h - 2)
         fy = v - y0
-        for x in range(columns):
-            u = min(max((x + 0.5) * size_ratio[0] - 0.5, 0.0), w - 1.0)
-            x0 = min(int(u), w - 2)
-            fx = u - x0
-            a, b = near[y0, x0], near[y0, x0 + 1]
-            c, d = near[y0 + 1, x0], near[y0 + 1, x0 + 1]
+        for x in range(0, columns, LANES):
+            fx = load(across, x)
+            a, b = load(beside, 0, y0, x), load(beside, 1, y0, x)
+            c, d = load(beside, 0, y0 + 1, x), load(beside, 1, y0 + 1, x)
             low, high = min(min(a, b), min(c, d)), max(max(a, b), max(c, d))
-            if low > 0 and high - low < tolerance * high:
-                out[y, x] = (a * (1 - fx) + b * fx) * (1 - fy) + (c * (1 - fx) + d * fx) * fy
-            else:
-                out[y, x] = near[y0 + (fy > 0.5), x0 + (fx > 0.5)]
+            top, bottom = a + fx * (b - a), c + fx * (d - c)
+            nearest = where(fx > 0.5, d, c) if fy > 0.5 else where(fx > 0.5, b, a)
+            smooth = (low > 0) & (high - low < tolerance * high)
+            store(where(smooth, top + fy * (bottom - top), nearest), out, y, x)

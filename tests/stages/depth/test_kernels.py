@@ -12,7 +12,7 @@ from stages.depth._planar import smooth_planes
 from stages.depth._refine import SUPPORT, expected_error, refine
 from stages.depth._rig import Rig, choose_neighbors
 from stages.depth._scene_planes import continued, find_planes
-from stages.depth._sweep import WORST, _correlate, enlarge
+from stages.depth._sweep import WORST, _costs, enlarge
 from tests.support.posed import posed_views
 from tests.support.scenes import Truth, alone
 
@@ -178,10 +178,9 @@ def test_correlation_against_opencv() -> None:
     image = cv2.GaussianBlur(rng.uniform(0, 255, (40, 60)).astype(np.float32), (0, 0), 1.5) * 4
     other = np.roll(image, 3, axis=1) + rng.normal(0, 4, image.shape).astype(np.float32)
     A = np.eye(3, dtype=np.float32)[None]
-    cost = np.empty((40, 60, 2), np.uint8)
     near = np.array([0.0, 1.0], np.float32)
     b = np.array([[3.0, 0, 0]], np.float32)
-    _correlate(image - 512, other[None] - np.float32(512), A, b, near, cost)
+    cost = _costs(image - 512, other[None] - np.float32(512), A, b, near)
     for y, x in [(10, 10), (20, 33), (30, 50), (15, 41)]:
         for plane, shift in enumerate((0, 3)):
             a = image[y - 2 : y + 3, x - 2 : x + 3]
