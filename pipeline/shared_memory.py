@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import fcntl
 import mmap
-import operator
 import os
 import tempfile
 import threading
@@ -161,7 +160,7 @@ class GrowingStack:
 
         Args:
             rows: What the arrays are made of. A row is not read again if it is the same object as
-                in an earlier call.
+                in an earlier call, or an equal tuple.
             array: Returns the array of a row; all have the same shape and dtype.
         """
         if self._buffers and self._buffers[-1].can_append(rows):
@@ -191,7 +190,7 @@ class _Buffer:
     def can_append(self, rows: Sequence[object]) -> bool:
         """Return whether `rows` only adds to the current rows, and fits."""
         known = len(self._rows)
-        return known <= len(rows) <= self.room and all(map(operator.is_, self._rows, rows))
+        return known <= len(rows) <= self.room and all(map(_same, self._rows, rows))
 
     def is_free(self, count: int) -> bool:
         """Return whether `count` rows fit and no process is using the current ones."""
@@ -202,7 +201,7 @@ class _Buffer:
     def write(self, rows: Sequence[Any], array: Callable[[Any], npt.NDArray[Any]]) -> Any:
         """Write the rows that have changed and return all of them, read-only."""
         for number, row in enumerate(rows):
-            if number >= len(self._rows) or self._rows[number] is not row:
+            if number >= len(self._rows) or not _same(self._rows[number], row):
                 self._values[number] = array(row)
         self._rows = list(rows)
         stacked = self._values
@@ -213,6 +212,10 @@ class _Buffer:
         stacked = stacked.reshape(self._values.shape)[: len(rows)]
         stacked.flags.writeable = False
         return stacked
+
+
+def _same(row: object, other: object) -> bool:
+    return row is other or (isinstance(row, tuple) and row == other)
 
 
 def _address(buffer: Any) -> int:

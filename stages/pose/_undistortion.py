@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import zlib
+from collections import defaultdict
+from copy import copy
+from functools import cached_property
+
 import cv2
 import numpy as np
 
-from pipeline.contract import Array
+from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
+from pipeline.shared_memory import GrowingStack
 
 pycolmap = later("pycolmap")
 
-__all__ = ["Undistortion", "pinhole"]
+__all__ = ["UndistortedKeyframes", "Undistortion", "pinhole"]
 
 NEGLIGIBLE_PX = 0.1
 """Distortion at the corners up to which images stay as they are."""
@@ -25,24 +31,33 @@ class Undistortion:
     """Resampling of the images of one camera; focal length and center stay the same."""
 
     def __init__(self, camera: pycolmap.Camera) -> None:
-        """Compute where each pixel comes from."""
-        self._source: Array | None = None
-        """Position in the given image of each pixel, float32 [H, W, 2]; None for no distortion."""
-        K, width, height = pinhole(camera), camera.width, camera.height
+        """Take the lens of a camera as it is now."""
+        self._camera = copy(camera)
+        width, height = camera.width, camera.height
         corners = np.array([[0, 0], [width, 0], [0, height], [width, height]], np.float64)
-        straight = np.asarray(camera.cam_from_img(corners))[:, :2] * [K[0, 0], K[1, 1]] + K[:2, 2]
-        if np.abs(np.nan_to_num(straight - corners, nan=1e9)).max() < NEGLIGIBLE_PX:
-            return
-        u, v = np.meshgrid(np.arange(width) + 0.5, np.arange(height) + 0.5)
-        rays = np.stack([(u - K[0, 2]) / K[0, 0], (v - K[1, 2]) / K[1, 1], np.ones_like(u)], -1)
-        source = np.asarray(camera.img_from_cam(rays.reshape(-1, 3))).reshape(height, width, 2)
-        # NaN where there is no solution: treated as outside and filled by the border mode.
-        self._source = np.nan_to_num(source - 0.5, nan=-1).astype(np.float32)
-
-    @property
-    def negligible(self) -> bool:
+        self._shift_px = self._distorted(corners) - corners
+        self.negligible = bool(np.abs(self._shift_px).max() < NEGLIGIBLE_PX)
         """Whether images stay as they are."""
-        return self._source is None
+
+    def resembles(self, other: Undistortion) -> bool:
+        """Return whether the difference to the images of another one is negligible."""
+        return bool(np.abs(self._shift_px - other._shift_px).max() < NEGLIGIBLE_PX)
+
+    @cached_property
+    def _source(self) -> Array | None:
+        """Position in the given image of each pixel, float32 [H, W, 2]; None for no distortion."""
+        if self.negligible:
+            return None
+        width, height = self._camera.width, self._camera.height
+        pixels = np.stack(np.meshgrid(np.arange(width) + 0.5, np.arange(height) + 0.5), -1)
+        source = self._distorted(pixels.reshape(-1, 2)).reshape(height, width, 2)
+        # NaN where there is no solution: treated as outside and filled by the border mode.
+        return np.nan_to_num(source - 0.5, nan=-1).astype(np.float32)
+
+    def _distorted(self, xy: Array) -> Array:
+        K, (u, v) = pinhole(self._camera), xy.T
+        rays = np.stack([(u - K[0, 2]) / K[0, 0], (v - K[1, 2]) / K[1, 1], np.ones_like(u)], -1)
+        return np.asarray(self._camera.img_from_cam(rays))
 
     def image(self, image: Array) -> Array:
         """Return an image, interpolated; the border continues outside of it."""
@@ -71,3 +86,50 @@ class Undistortion:
             values, self._source, None, cv2.INTER_NEAREST,
             borderMode=cv2.BORDER_CONSTANT, borderValue=outside,
         )  # fmt: skip
+
+
+RESAMPLED = {
+    "images": Undistortion.image,
+    # Rectified pairs share the left camera.
+    "right": Undistortion.image,
+    "depth": Undistortion.measured,
+    "masks": Undistortion.mask,
+    "classes": Undistortion.classes,
+}
+"""Fields of `Keyframes` with a value for each pixel, and how they are resampled."""
+
+
+class UndistortedKeyframes:
+    """Resamples the keyframes of a growing place: each once, as long as its lens stays the same."""
+
+    def __init__(self) -> None:
+        """Start without keyframes."""
+        self._lenses: dict[int, Undistortion] = {}
+        self._stacks: dict[str, GrowingStack] = defaultdict(GrowingStack)
+
+    def of(
+        self, keyframes: Keyframes, rows: list[int], cameras: list[pycolmap.Camera]
+    ) -> dict[str, Array]:
+        """Return those `RESAMPLED` fields that exist, for some keyframes with these cameras."""
+        before = self._lenses
+        self._lenses = {}
+        for number, camera in {camera.camera_id: camera for camera in cameras}.items():
+            lens = Undistortion(camera)
+            holds = number in before and lens.resembles(before[number])
+            self._lenses[number] = before[number] if holds else lens
+        fields = {name: getattr(keyframes, name) for name in RESAMPLED}
+        fields = {name: values for name, values in fields.items() if values is not None}
+        lenses = [self._lenses[camera.camera_id] for camera in cameras]
+        if len(rows) == len(keyframes.index) and all(lens.negligible for lens in lenses):
+            self._stacks.clear()
+            return fields
+        return {name: self._stacked(keyframes, name, rows, lenses) for name in fields}
+
+    def _stacked(
+        self, keyframes: Keyframes, name: str, rows: list[int], lenses: list[Undistortion]
+    ) -> Array:
+        values = getattr(keyframes, name)
+        # The mask of a keyframe changes when an overlay is found later.
+        contents = [zlib.crc32(np.packbits(values[row])) if name == "masks" else 0 for row in rows]
+        keys = list(zip(lenses, rows, keyframes.index[rows].tolist(), contents, strict=True))
+        return self._stacks[name].of(keys, lambda key: RESAMPLED[name](key[0], values[key[1]]))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Literal
 
 import numpy as np
@@ -11,7 +10,7 @@ from pipeline.contract import Array, Keyframes, Views
 from pipeline.errors import later
 from stages._geometry.transforms import invert, upright
 from stages.pose._model_arrays import ModelArrays, poses_of
-from stages.pose._undistortion import Undistortion, pinhole
+from stages.pose._undistortion import UndistortedKeyframes, pinhole
 
 pycolmap = later("pycolmap")
 
@@ -25,12 +24,14 @@ def views_from(
     scale: Literal["metric", "arbitrary"],
     normalize: bool,
     candidates: int | None = None,
+    undistorted: UndistortedKeyframes | None = None,
 ) -> Views:
     """Return the registered keyframes and sparse points; image id i + 1 is keyframe i.
 
     Images and observations are undistorted. With `normalize` the world is rotated so that y points
     down, as estimated from the cameras; its origin is the median sparse point and its unit the
-    median depth (z) of the sparse points in the views that observe them.
+    median depth (z) of the sparse points in the views that observe them. `undistorted` holds the
+    images of the earlier states of a growing place.
     """
     images = sorted(
         (model.images[i] for i in model.reg_image_ids()), key=lambda image: image.image_id
@@ -42,40 +43,23 @@ def views_from(
     point, view, xy = _observations(arrays, images)
     if normalize:
         poses, xyz = _normalized(poses, xyz, point, view)
-    lenses = {i: Undistortion(model.cameras[i]) for i in {image.camera_id for image in images}}
-    taken = [(row, lenses[image.camera_id]) for row, image in zip(rows, images, strict=True)]
-    # A growing place passes on all of its images every time: then nothing is copied.
-    same = len(rows) == len(keyframes.index) and all(lens.negligible for lens in lenses.values())
-
-    def undistorted(
-        values: Array | None, resample: Callable[[Undistortion, Array], Array]
-    ) -> Array | None:
-        if values is None or same:
-            return values
-        return np.stack([resample(lens, values[row]) for row, lens in taken])
-
-    pixels = undistorted(keyframes.images, Undistortion.image)
-    assert pixels is not None
+    undistorted = undistorted or UndistortedKeyframes()
+    pixels = undistorted.of(keyframes, rows, [image.camera for image in images])
     return Views(
-        images=pixels,
+        **pixels,
         pts_ns=keyframes.pts_ns[rows],
         index=keyframes.index[rows],
         intrinsics=np.stack([pinhole(image.camera) for image in images]),
         T_world_camera=poses,
         points=xyz.astype(np.float32),
-        points_rgb=_colors(pixels, len(xyz), point, view, xy),
+        points_rgb=_colors(pixels["images"], len(xyz), point, view, xy),
         points_error_px=arrays.error_px.astype(np.float32),
         observed_point=point,
         observed_view=view,
         observed_xy=xy,
         candidates=len(keyframes.index) if candidates is None else candidates,
         scale=scale,
-        depth=undistorted(keyframes.depth, Undistortion.measured),
-        masks=undistorted(keyframes.masks, Undistortion.mask),
-        classes=undistorted(keyframes.classes, Undistortion.classes),
         class_names=keyframes.class_names,
-        # Rectified pairs share the left camera.
-        right=undistorted(keyframes.right, Undistortion.image),
         baseline_m=keyframes.baseline_m,
     )
 

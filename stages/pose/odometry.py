@@ -22,6 +22,7 @@ from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._growing_models import GrowingModels
 from stages.pose._structure import GOOD_SHARE, Attempt, MatchedKeyframes
+from stages.pose._undistortion import UndistortedKeyframes
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -74,6 +75,7 @@ class Model(colmap.Model):
         super().open(context)
         self._passed_on = 0, -1
         """Number of keyframes of the place that was passed on last, and its first image."""
+        self._undistorted = UndistortedKeyframes()
         exact = self.config.growth < EXACT
         self._models = GrowingModels(
             features=self.config.features or (FEATURES if exact else MORE_FEATURES),
@@ -149,7 +151,9 @@ class Model(colmap.Model):
             model = self._models.here
             assert model is not None
         self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
-        views = views_from(model, keyframes, scale="arbitrary", normalize=False)
+        views = views_from(
+            model, keyframes, scale="arbitrary", normalize=False, undistorted=self._undistorted
+        )
         return replace(views, growing=True, incremental=True)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
