@@ -27,7 +27,6 @@ LOOK_S = 0.05
 PATIENCE_S = 300
 """Longest time that a command may take after the end of the film."""
 LIBRARIES = {
-    "open3d": "surface",
     "pycolmap": "poses",
     "libtorch": "splats",
     "libavcodec": "decoder",

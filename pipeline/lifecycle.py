@@ -43,7 +43,7 @@ __all__ = [
 
 log = logging.getLogger(__name__)
 
-LIBRARIES = ("av", "numpy", "numba", "open3d", "opencv-python-headless", "pycolmap", "scipy")
+LIBRARIES = ("av", "numpy", "numba", "opencv-python-headless", "pycolmap", "scipy")
 
 TABLES_EVERY_S = 2.0
 """Interval at which the tables of a live source are renewed, s."""

@@ -7,9 +7,9 @@ pixels at a time. They compile to LLVM's vector types, so to AVX, SSE or NEON as
     for x in range(0, columns, LANES):
         store(max(load(image, y, x) - 1, 0), out, y, x)
 
-Vectors support `+ - * / < <= > >= &`, `min`, `max`, `abs` and `np.sqrt`. A scalar operand is
-converted to the type of the vector. `min` and `max` return their second argument if one is NaN.
-Arrays must be C-contiguous, and indices must not be negative.
+Vectors support `+ - * / < <= > >= &`, `min`, `max`, `abs`, `np.floor` and `np.sqrt`. A scalar
+operand is converted to the type of the vector. `min` and `max` return their second argument if one
+is NaN. Arrays must be C-contiguous, and indices must not be negative.
 
 The functions exist only inside kernels; `simd_lowering.py` implements them.
 """
@@ -50,7 +50,7 @@ _OUTSIDE = "vectors exist only inside kernels"
 def load(array: Any, *index: int) -> Any:
     """Return the elements from an index on, along the last axis; 0 beyond its end.
 
-    An array of float32 gives `LANES` of them, one of int16 or uint8 `SHORT_LANES` of int16.
+    Arrays of float32 and uint16 give a vector of float32, those of int16 and uint8 one of int16.
     """
     raise TypeError(_OUTSIDE)
 

@@ -37,7 +37,7 @@ class _VectorModel(models.PrimitiveModel):
 
 
 FLOATS, SHORTS = Vector(types.float32, simd.LANES), Vector(types.int16, simd.SHORT_LANES)
-LOADED = {types.float32: FLOATS, types.int16: SHORTS, types.uint8: SHORTS}
+LOADED = {types.float32: FLOATS, types.uint16: FLOATS, types.int16: SHORTS, types.uint8: SHORTS}
 
 
 def _implements(function: Any, returns: Callable[..., Any], *forms: tuple[Any, ...]) -> Any:
@@ -148,6 +148,7 @@ for _sign, _name in {"<": "lt", "<=": "le", ">": "gt", ">=": "ge"}.items():
 _binary(min, partial(_extreme, "<"))
 _binary(max, partial(_extreme, ">"))
 _unary(abs, "llvm.fabs.{}")
+_unary(np.floor, "llvm.floor.{}")
 _unary(np.sqrt, "llvm.sqrt.{}")
 
 
@@ -171,8 +172,14 @@ def _where(context, builder, signature, values):
 @_implements(simd.smallest, lambda vector: vector.dtype)
 def _smallest(context, builder, signature, values):
     (vector,) = values
-    name = "llvm.vector.reduce.fmin.{}" if _is_float(vector) else "llvm.vector.reduce.smin.{}"
-    return _intrinsic(builder, name, vector.type, vector.type.element, vector)
+    kind, lanes = vector.type, vector.type.count
+    if not _is_float(vector):
+        return _intrinsic(builder, "llvm.vector.reduce.smin.{}", kind, kind.element, vector)
+    # That for floats checks for NaN in every step.
+    for bit in reversed(range(lanes.bit_length() - 1)):
+        partners = _indices(lane ^ 1 << bit for lane in range(lanes))
+        vector = _extreme("<", builder, vector, builder.shuffle_vector(vector, vector, partners))
+    return builder.extract_element(vector, INT32(0))
 
 
 # Memory ---------------------------------------------------------------------------------------
@@ -214,7 +221,8 @@ def _load(context, builder, signature, values):
         with part:
             masked = address, INT32(1), _first_lanes(builder, left, lanes), kind(None)
             builder.store(_intrinsic(builder, "llvm.masked.load.{}.p0", kind, kind, *masked), slot)
-    return builder.zext(builder.load(slot), context.get_value_type(signature.return_type))
+    convert = builder.uitofp if signature.return_type == FLOATS else builder.zext
+    return convert(builder.load(slot), context.get_value_type(signature.return_type))
 
 
 @_implements(simd.store, lambda _, array, *at: _element(array, *at) and types.none)

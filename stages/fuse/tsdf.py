@@ -1,31 +1,27 @@
 """Fuses depth maps into one surface: a truncated signed distance field over sparse voxel blocks.
 
-Curless and Levoy 1996, with Open3D's `VoxelBlockGrid` (Dong et al. 2022). It runs in a separate
-process, since Open3D's wheel bundles its own copies of many libraries.
+Curless and Levoy 1996. The surface is that of Open3D's `VoxelBlockGrid`, with which a test compares
+it; here views can also be taken back, and only what has changed is extracted again.
 """
 
 from __future__ import annotations
 
-import sys
-from importlib import import_module
-from types import ModuleType
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import numpy as np
-import numpy.typing as npt
 from pydantic import Field
 
 from pipeline.contract import Context, DepthMaps, Options, Points, Resources, Stage, Views
-from pipeline.errors import PartNotMade, require
+from pipeline.errors import PartNotMade
+from stages._kernels.textured_plane import textured_plane
 from stages.fuse._grid import Grid
-from stages.fuse._meshes import BLOCK, Mesh, in_order, keep_large_pieces, pieces_of
+from stages.fuse._volume import BLOCK_BYTES, Volume
 
-BLOCK_BYTES = BLOCK**3 * (4 + 2 + 3 * 2)
-"""Size of a block; a voxel holds distance (float32), weight and color (uint16)."""
-FIRST_BLOCKS, FIRST_GROWING_BLOCKS = 32_000, 8000
-"""Number of blocks that memory is reserved for at first, which takes 0.1 ms for 8 blocks."""
 MAX_BLOCKS = 80_000
-"""Limit of 0.5 GB of voxels; Open3D doubles its table to grow, and the mesh is additional."""
+"""Limit of 0.5 GB of voxels; the mesh is additional."""
+STRIDE, GROWING_STRIDE = 4, 16
+"""Spacing in px of the depths that give the scale of the scene."""
+RELIABLE = 1.0
 GROWING = 2.0
 """Factor on the size of the voxels while a place grows. Measured on 50 views at 640x360 in 23
 states: 0.15 CPU s a view and an F-score of .78 at 5 cm; with 1.6, .25 s and .79."""
@@ -33,7 +29,7 @@ MAX_DEPTH, GROWING_MAX_DEPTH = 4.0, 2.0
 """Maximum depth, as a multiple of the median depth. What is farther is off by more voxels, and few
 views have confirmed it yet; most of it comes closer later. Measured on a walk through four rooms:
 an F-score of .85 instead of .82 at 5 cm; in single rooms, nothing changes."""
-MIN_VIEWS, GROWING_MIN_VIEWS = 2.0, 1.0
+MIN_VIEWS, GROWING_MIN_VIEWS = 3.0, 1.0
 """Number of views that must have seen a surface. That of a growing place need not wait for a second
 depth map: each is already confirmed by the views beside it. Measured on three films: .01 more."""
 
@@ -67,10 +63,17 @@ class Config(Options):
 
 
 class Model(Stage[Config]):
-    """Open3D's voxel block grid on the CPU."""
+    """Hashed blocks of voxels on the CPU."""
 
-    isolated: ClassVar[bool] = True
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
+
+    @classmethod
+    def compile_kernels(cls) -> None:
+        """Compile the kernels on a small scene."""
+        views, _ = textured_plane()
+        model = cls(Config(min_component=0, min_views=1))
+        model.open(Context())
+        model.process(views, DepthMaps(depth=np.ones(views.images.shape[:3], np.float32)))
 
     @property
     def resources(self) -> Resources:
@@ -78,11 +81,8 @@ class Model(Stage[Config]):
         return Resources(cpus=1, memory_bytes=3 * MAX_BLOCKS * BLOCK_BYTES)
 
     def open(self, context: Context) -> None:
-        """Load Open3D and SciPy."""
+        """Start without a surface."""
         super().open(context)
-        self.o3d = _open3d()
-        # The first call would otherwise wait 0.4 s for it.
-        import_module("scipy.sparse.csgraph")
         self._grown: Grid | None = None
 
     def process(self, views: Views, depth: DepthMaps) -> Points:
@@ -91,8 +91,9 @@ class Model(Stage[Config]):
         Raises:
             PartNotMade: No depth is known, or no surface was seen in enough views.
         """
-        known = depth.depth[:, ::4, ::4]
-        rests = True if views.masks is None else ~views.masks[:, ::4, ::4]
+        stride = GROWING_STRIDE if views.growing else STRIDE
+        known = depth.depth[:, ::stride, ::stride]
+        rests = True if views.masks is None else ~views.masks[:, ::stride, ::stride]
         known = known[np.isfinite(known) & (known > 0) & rests]
         if known.size == 0:
             raise PartNotMade(
@@ -110,31 +111,31 @@ class Model(Stage[Config]):
         voxel = self.config.voxel or coarser * self.config.pixels * typical / focal
         grid = self._grown if views.incremental else None
         if grid is None or not self._update(grid, views, depth, farthest):
-            grid = self._integrate(views, depth, voxel, farthest)
+            reliable = RELIABLE * median if views.incremental else np.inf
+            grid = self._integrate(views, depth, voxel, farthest, reliable)
         self._grown = grid if views.growing else None
         count = len(views.images)
         unset = GROWING_MIN_VIEWS if views.incremental else MIN_VIEWS
         least = min(self.config.min_views or unset, float(count))
-        if views.growing:
-            mesh, piece = grid.mesh.update(least)
-        else:
-            mesh = Mesh.of(grid.volume, least)
-            piece = pieces_of(len(mesh.vertices), mesh.triangles)
-        points = self._points(mesh, piece, grid.voxel, least, sort=not views.growing)
+        points = self._points(grid, least)
         self.progress(count + 1, count + 1)
         self.measure("points", len(points.xyz))
-        self.measure("voxel_world_units", grid.voxel)
+        self.measure("voxel_world_units", points.voxel_size)
         return points
 
     def _update(self, grid: Grid, views: Views, depth: DepthMaps, farthest: float) -> bool:
         steps = len(views.images) + 1
         return grid.update(views, depth, farthest, lambda done: self.progress(done, steps))
 
-    def _integrate(self, views: Views, depth: DepthMaps, voxel: float, farthest: float) -> Grid:
+    def _integrate(
+        self, views: Views, depth: DepthMaps, voxel: float, farthest: float, reliable: float
+    ) -> Grid:
         """Integrate all maps; start again with larger voxels if there are too many blocks."""
+        # New memory takes as long as the integration.
+        volume = Volume(voxel, MAX_BLOCKS) if self._grown is None else self._grown.volume
         while True:
-            blocks = FIRST_GROWING_BLOCKS if views.incremental else FIRST_BLOCKS
-            grid = Grid(self.o3d, voxel, blocks, MAX_BLOCKS)
+            volume.reset(voxel)
+            grid = Grid(volume, reliable)
             if self._update(grid, views, depth, farthest):
                 return grid
             self.warn(
@@ -143,52 +144,20 @@ class Model(Stage[Config]):
             )
             voxel *= 1.5
 
-    def _points(
-        self,
-        mesh: Mesh,
-        piece: npt.NDArray[np.int32],
-        voxel: float,
-        least: float,
-        *,
-        sort: bool,
-    ) -> Points:
-        chosen, triangles = keep_large_pieces(piece, mesh.triangles, self.config.min_component)
-        if not chosen.any():
+    def _points(self, grid: Grid, least: float) -> Points:
+        xyz, normals, rgb, triangles = grid.mesh.update(least, self.config.min_component)
+        if not len(xyz):
             raise PartNotMade(
                 f"fusion found no surface of {self.config.min_component} triangles that {least:g} "
                 "views agree on; lower fuse.min_views or give more views"
             )
-        vertices = mesh.vertices.compress(chosen, axis=0)
-        if sort:
-            # Open3D's order of vertices and triangles depends on its threads.
-            order, triangles = in_order(vertices, triangles)
-            vertices = vertices[order]
-        # The cloud is the vertices of the mesh: the same zero crossings as Open3D's own cloud,
-        # without those that are not part of a surface.
-        xyz, normals, colors = (
-            np.ascontiguousarray(part) for part in np.split(vertices, 3, axis=1)
-        )
-        normals /= np.maximum(np.linalg.norm(normals, axis=1, keepdims=True), np.float32(1e-12))
-        rgb = np.rint(np.clip(colors, 0, 255)).astype(np.uint8)
         return Points(
             xyz=xyz,
             rgb=rgb,
             normals=normals,
-            voxel_size=voxel,
+            voxel_size=grid.volume.voxel,
             vertices=xyz,
             vertices_rgb=rgb,
             vertices_normals=normals,
             triangles=triangles,
         )
-
-
-def _open3d() -> ModuleType:
-    """Load Open3D without Dash, a web framework for its plots that takes a third of the time."""
-    unused: Any = ModuleType("dash")
-    unused.Dash = unused.dcc = unused.html = None
-    dash = sys.modules.setdefault("dash", unused)
-    try:
-        return require("open3d")
-    finally:
-        if dash is unused:
-            del sys.modules["dash"]

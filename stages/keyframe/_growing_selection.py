@@ -20,7 +20,7 @@ from stages.keyframe._candidate import CandidateFrame, thinned
 
 __all__ = ["GrowingSelection"]
 
-LEAST_MORE = 1 / 32
+LEAST_MORE = 1 / 128
 """Share of the keyframes that must be new at each update: every state of a place takes time."""
 MANY = 0.5
 """Share of the largest number from which familiar frames are left out."""

@@ -138,7 +138,8 @@ def test_a_wall_continues_where_its_depth_is_unsure(truth: Truth, rig: Rig) -> N
     on_plane = continued(rig, 1, planes, near[1], np.zeros_like(sure[1]), 1.0)
     assert not on_plane.any()
     # Hide a part of the largest plane in the view, and give it a wrong depth.
-    flat = np.abs(planes[0].seen_from(rig, 1, 1.0, near[1].shape) / near[1] - 1) < 1e-3
+    (a, b, c), (v, u) = planes[0].seen_from(rig, 1, 1.0), np.indices(near[1].shape) + 0.5
+    flat = np.abs((a * u + b * v + c) / near[1] - 1) < 1e-3
     rows, columns = np.nonzero(cv2.erode(flat.astype(np.uint8), np.ones((31, 31), np.uint8)))
     row, column = rows[len(rows) // 2], columns[len(rows) // 2]
     hole = np.s_[row - 10 : row + 10, column - 10 : column + 10]

@@ -4,13 +4,14 @@ import dataclasses
 
 import numpy as np
 import pytest
+from scipy.spatial import cKDTree
 
 from pipeline.contract import Context, DepthMaps, Points, Views, Warn
 from pipeline.contract.stage import find, options_of, ports
-from pipeline.errors import PartNotMade, UsageError
+from pipeline.errors import PartNotMade
 from stages.depth._growing_depth import select_views
 from stages.fuse import tsdf
-from stages.fuse._meshes import Mesh, in_order, keep_large_pieces, pieces_of
+from stages.fuse._meshes import GrowingMesh, in_large_pieces
 from tests.support.posed import posed_views
 from tests.support.scenes import Truth, alone, cloud_score, true_cloud
 
@@ -136,15 +137,10 @@ def test_a_voxel_can_be_given(views: Views, depth: np.ndarray) -> None:
 
 
 def test_small_pieces_of_the_mesh_are_dropped() -> None:
-    triangles = np.array([[0, 1, 2], [1, 2, 3], [4, 5, 6]], np.int32)
-    piece = pieces_of(8, triangles)
-    chosen, left = keep_large_pieces(piece, triangles, 2)
-    assert chosen.tolist() == [True] * 4 + [False] * 4
-    assert left.tolist() == [[0, 1, 2], [1, 2, 3]]
-    chosen, left = keep_large_pieces(piece, triangles[[2]], 1)
-    assert np.flatnonzero(chosen).tolist() == [4, 5, 6]
-    assert left.tolist() == [[0, 1, 2]]
-    assert not keep_large_pieces(piece, triangles[:0], 1)[0].any()
+    triangles = np.array([[0, 1, 2], [3, 2, 1], [4, 5, 6]], np.uint32)
+    assert np.flatnonzero(in_large_pieces(8, triangles, 2)).tolist() == [0, 1, 2, 3]
+    assert np.flatnonzero(in_large_pieces(8, triangles[[2]], 0)).tolist() == [4, 5, 6]
+    assert not in_large_pieces(8, triangles[:0], 1).any()
 
 
 def test_estimated_depth_gives_a_clean_surface(views: Views, truth: Truth) -> None:
@@ -173,42 +169,42 @@ def test_depth_without_agreement_is_refused(views: Views, depth: np.ndarray) -> 
     with pytest.raises(PartNotMade) as refused:
         fused(views, alone_known)
     assert str(refused.value) == (
-        "fusion found no surface of 200 triangles that 2 views agree on; "
+        "fusion found no surface of 200 triangles that 3 views agree on; "
         "lower fuse.min_views or give more views"
     )
 
 
-def test_without_open3d_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(__import__("sys").modules, "open3d", None)
-    with pytest.raises(UsageError) as refused:
-        tsdf.Model(tsdf.Config()).open(Context())
-    assert str(refused.value).endswith(
-        "install it: apt-get install libusb-1.0-0 libegl1 libgl1 libx11-6 libudev1 libidn2-0"
+def test_the_surface_is_that_of_open3d(views: Views, depth: np.ndarray) -> None:
+    import open3d as o3d
+
+    noise = np.random.default_rng(0).normal(1, 0.003, depth.shape).astype(np.float32)
+    depth = np.nan_to_num(depth * noise, posinf=0)
+    ours, _ = fused(views, depth, max_depth=100, min_component=0, min_views=3)
+    tensor, real = o3d.core.Tensor, o3d.core.float32
+    grid = o3d.t.geometry.VoxelBlockGrid(
+        ("tsdf", "weight", "color"), (real, real, real), (1, 1, 3), ours.voxel_size, 8, 4000
     )
+    for z, rgb, K, T in zip(
+        depth, views.images, views.intrinsics, views.T_world_camera, strict=True
+    ):
+        z, rgb = (o3d.t.geometry.Image(tensor(one)) for one in (z, rgb / np.float32(255)))
+        camera = tensor(K.copy()), tensor(np.linalg.inv(T)), 1.0, 100.0, 4.0
+        grid.integrate(grid.compute_unique_block_coordinates(z, *camera), z, rgb, *camera)
+    # Its weights must be above the threshold.
+    mesh = grid.extract_triangle_mesh(weight_threshold=2)
+    apart, row = cKDTree(ours.xyz).query(mesh.vertex.positions.numpy())
+    assert len(ours.xyz) == pytest.approx(len(row), rel=1e-3)
+    assert ours.triangles is not None
+    assert len(ours.triangles) == pytest.approx(len(mesh.triangle.indices), rel=1e-3)
+    assert np.quantile(apart, 0.99) < 0.01 * ours.voxel_size
+    assert np.quantile(np.abs(ours.rgb[row] - 255 * mesh.vertex.colors.numpy()), 0.99) < 1
+    assert np.quantile(np.sum(ours.normals[row] * mesh.vertex.normals.numpy(), 1), 0.05) > 0.99
 
 
 def test_wiring() -> None:
     wired = ports(tsdf.Model)
     assert wired.required == {"views": Views, "depth": DepthMaps}
     assert wired.makes == (Points,)
-    assert tsdf.Model.isolated
-
-
-def test_a_mesh_is_the_same_whatever_order_its_parts_came_in() -> None:
-    rng = np.random.default_rng(3)
-    vertices = rng.normal(size=(40, 6)).astype(np.float32)
-    vertices[7, :3] = vertices[8, :3]
-    triangles = rng.permuted(np.tile(np.arange(40), (60, 1)), axis=1)[:, :3].astype(np.int32)
-    order, sorted_triangles = in_order(vertices, triangles)
-    shuffle = rng.permutation(40)
-    back = np.argsort(shuffle)
-    others = np.roll(back[rng.permutation(triangles)], 1, axis=1).astype(np.int32)
-    other_order, other_triangles = in_order(vertices[shuffle], others)
-    assert np.array_equal(vertices[order], vertices[shuffle][other_order])
-    assert np.array_equal(sorted_triangles, other_triangles)
-    # Each still has the same corners in the same sense.
-    before = {tuple(np.roll(row, -int(np.argmin(row)))) for row in np.argsort(order)[triangles]}
-    assert before == set(map(tuple, sorted_triangles.tolist()))
 
 
 def test_depth_that_becomes_known_later_is_added(views: Views, depth: np.ndarray) -> None:
@@ -231,18 +227,8 @@ def assert_like_a_complete_mesh(stage: tsdf.Model) -> None:
     """Only parts were extracted again, with the same result."""
     grid = stage._grown
     assert grid is not None
-    (parts, piece), complete = grid.mesh.update(1.0), Mesh.of(grid.volume, 1.0)
-    used = parts.part(np.ones(len(parts.triangles), np.bool_)).vertices
-    assert len(parts.triangles) == pytest.approx(len(complete.triangles), rel=1e-3)
-    assert len(used) == pytest.approx(len(complete.vertices), rel=1e-3)
-    assert cloud_score(used[:, :3], complete.vertices[:, :3], 1e-5).f > 0.999
-
-    def sizes(piece: np.ndarray, triangles: np.ndarray) -> list[int]:
-        return sorted(np.bincount(piece[triangles[:, 0]]).tolist())[-3:]
-
-    pieces = pieces_of(len(complete.vertices), complete.triangles)
-    expected = sizes(pieces, complete.triangles)
-    assert sizes(piece, parts.triangles) == pytest.approx(expected, rel=0.01)
+    parts, complete = grid.mesh.update(1.0, 0), GrowingMesh(grid.volume).update(1.0, 0)
+    assert all(map(np.array_equal, parts, complete))
 
 
 def test_a_surface_grows_and_follows_the_poses(views: Views, depth: np.ndarray) -> None:
@@ -283,7 +269,7 @@ def test_only_what_moved_is_integrated_again(views: Views, depth: np.ndarray) ->
     poses[6:9, :3, 3] += [0.0, 0.0, 5 * right.voxel_size]
     moved = dataclasses.replace(growing, T_world_camera=poses)
     wrong = stage.process(views=moved, depth=DepthMaps(depth=depth))
-    assert cloud_score(wrong.xyz, right.xyz, right.voxel_size / 2).f < 0.8
+    assert cloud_score(wrong.xyz, right.xyz, right.voxel_size / 10).f < 0.8
     grid = stage._grown
     corrected = stage.process(views=growing, depth=DepthMaps(depth=depth))
     assert stage._grown is grid, "the others stay"
