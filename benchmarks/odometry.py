@@ -1,6 +1,6 @@
 """Poses while the video runs (`pose/odometry`), against the truth.
 
-    python -m benchmarks.odometry [--seeds 6] [--only NAME ...] [--step 3]
+    python -m benchmarks.odometry [--seeds 6] [--only NAME ...] [--step 3] [--growth 2]
 
 The keyframes of rendered rooms and of the real sets with known cameras arrive a few at a time, as
 while a video runs. Printed are the share that has a pose and the trajectory error before the
@@ -28,6 +28,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=6)
     parser.add_argument("--only", nargs="*", default=[])
     parser.add_argument("--step", type=int, default=3, help="keyframes that arrive together")
+    parser.add_argument("--growth", type=float, default=2, help="pose.growth; a camera has 1")
     arguments = parser.parse_args()
     print("| source | posed while it runs | error | CPU s a keyframe | error at the end | CPU s |")
     print("|---|---|---|---|---|---|", flush=True)
@@ -38,7 +39,7 @@ def main() -> None:
         # An absolute path stays as it is.
         keyframes, _ = keyframes_of(str(DATA / case.uri), Context(), **every)
         truth, count = case.truth(keyframes), len(keyframes.index)
-        model = odometry.Model(odometry.Config())
+        model = odometry.Model(odometry.Config(growth=arguments.growth))
         model.open(Context())
 
         def error(views: Views, truth=truth, keyframes=keyframes) -> float:

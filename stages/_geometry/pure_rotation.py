@@ -66,9 +66,11 @@ def fit_rotation_zoom(
     prior_weight[5] = DISTORTION_DEVIATION**-2
     target = np.array([0, 0, 0, 0, prior_mean, 0])
 
+    radius2 = np.sum((a / half_diagonal) ** 2, axis=1, keepdims=True)
+
     def moved(x: Array) -> Array:
         f = np.exp(x[4]) * side
-        za = a * (1 + x[5] * np.sum((a / half_diagonal) ** 2, axis=1, keepdims=True))
+        za = a * (1 + x[5] * radius2)
         rays = np.column_stack([za / f, np.ones(len(a))]) @ _rotation(x[:3]).T
         depth = np.maximum(rays[:, 2:], 1e-3)
         ideal = rays[:, :2] / depth * f * np.exp(x[3])
@@ -79,9 +81,10 @@ def fit_rotation_zoom(
     scale = max(noise_px, float(np.median(np.linalg.norm(moved(x) - b, axis=1))))
     steps = np.full(6, 1e-6)
     for _ in range(STEPS):
-        error = b - moved(x)
+        now = moved(x)
+        error = b - now
         weight = 1 / (1 + np.sum(error**2, axis=1) / (2 * scale) ** 2)
-        jacobian = np.stack([(moved(x + h) - moved(x)) / 1e-6 for h in np.diag(steps)], axis=-1)
+        jacobian = np.stack([(moved(x + h) - now) / 1e-6 for h in np.diag(steps)], axis=-1)
         weighted = jacobian * weight[:, None, None] / noise_px**2
         normal = np.einsum("nij,nik->jk", weighted, jacobian) + np.diag(prior_weight + 1e-6)
         gradient = np.einsum("nij,ni->j", weighted, error) + prior_weight * (target - x)

@@ -44,6 +44,7 @@ from stages.pose._mapping import (
 from stages.pose._matching import COARSE_MATCHES, LOOPS, Pair, verify
 from stages.pose._model_arrays import poses_of
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
+from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._places import select
 from stages.pose._refinement import SmoothedImages, refine_observations
 from stages.pose._same_place import show_one_place
@@ -81,12 +82,16 @@ BENT = 1.001
 1.0002 without, 1.002 to 1.01 with a coefficient of 0.02 or more."""
 ENOUGH = 12
 """Number of images that decide it."""
+LEAST_BENT, MOST_PINCUSHION = 0.012, 0.1
+"""Smallest magnitude and largest value of a coefficient that fewer images are believed. Measured on
+rendered films without distortion: up to 0.009, and once 0.19, with a focal length 20 % too long."""
 YOUNG = 16
-"""Number of images below which focal length and depth may still be wrong."""
+"""Number of images below which focal length and depth may still be wrong: each new one is
+adjusted together with all others."""
 REFINED_SHARE = 0.1
-"""Share by which a model grows, if young or after a loop, before it is refined as a whole. Measured
-on a walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
-SETTLING = 10
+"""Share by which a model grows after a loop before it is refined as a whole. Measured on a
+walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
+SETTLING = 7
 """Maximum number of iterations after each of the first keyframes."""
 MOST_COMPARED = 32
 """Number of distant keyframes that each new one is compared with."""
@@ -96,7 +101,8 @@ LARGE_PX = 480
 SCALE = 0.5
 """That size. Measured on a rendered arc and a loop at 640x360: 0.2 CPU s for a keyframe and a
 trajectory error of 0.04 % of the path, 0.35 and 0.02 % at full size; after the final refinement
-0.007 and 0.004 %."""
+0.007 and 0.004 %. Such features are twice as large, and so are the patches that refine them.
+Measured on 11 beginnings of rendered films: focal lengths 0.28 instead of 0.46 % off."""
 
 
 @dataclass
@@ -300,8 +306,7 @@ class GrowingModels:
 
     def _match(self, keyframes: Keyframes, new: Array) -> None:
         """Match new keyframes to their neighbors, and to distant ones that look alike."""
-        large = max(keyframes.images.shape[1:3]) >= LARGE_PX
-        front_end = SiftFrontEnd(scale=SCALE if large else 1)
+        front_end = SiftFrontEnd(scale=_scale(keyframes))
         chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
         found = front_end.describe(chosen, self._most, lambda _: None)
         for row, features in zip(new.tolist(), found, strict=True):
@@ -341,7 +346,8 @@ class GrowingModels:
             if not count:
                 return False
             mapper = self._mapper(place, keyframes, pairs)
-            if not mapper.register(row + 1):
+            young = self._exact and place.model.num_reg_images() + 1 < YOUNG
+            if not mapper.register(row + 1, adjust=not young):
                 mapper.close()
                 continue
             posed = {one for some in self._places for one in some.rows.tolist()}
@@ -352,9 +358,10 @@ class GrowingModels:
             self._places.remove(place)
             self._places.append(place)
             place.loop |= self._revisits(row) and not self._revisits(row - 1)
-            young = self._exact and place.model.num_reg_images() < YOUNG
-            share = REFINED_SHARE if place.loop or young else GROWN - 1
-            if place.model.num_reg_images() >= (1 + share) * place.refined_at:
+            share = REFINED_SHARE if place.loop else GROWN - 1
+            if young:
+                place.refined_at = place.model.num_reg_images()
+            elif place.model.num_reg_images() >= (1 + share) * place.refined_at:
                 self._refine(place, keyframes, row)
             if self._exact:
                 self._settle(place, keyframes)
@@ -391,14 +398,17 @@ class GrowingModels:
         place.refined_at, place.loop = place.model.num_reg_images(), False
 
     def _refine_observations(self, place: _Place, keyframes: Keyframes) -> float:
-        return refine_observations(place.model, keyframes.images, place.refined, self._smooth)
+        radius = round(RADIUS_PX / _scale(keyframes))
+        return refine_observations(
+            place.model, keyframes.images, place.refined, self._smooth, radius
+        )
 
     def _settle(self, place: _Place, keyframes: Keyframes) -> None:
         """Refine what a new keyframe changes in a model that is still small."""
         count = place.model.num_reg_images()
         if GROWN * place.converged_at <= count <= SMALL:
             self._converge(place, keyframes, ROUGHLY_CONVERGED)
-        elif count <= ENOUGH:
+        elif count < YOUNG:
             solve(
                 place.model,
                 place.loss_scale_px,
@@ -418,7 +428,8 @@ class GrowingModels:
             self._refine_observations(place, keyframes)
         place.model.update_point_3d_errors()
         place.loss_scale_px = loss_scale_px(place.model)
-        undecided = 2 * place.judged_at <= place.converged_at and place.judged_at < ENOUGH
+        count = place.converged_at
+        undecided = not place.bent and 2 * place.judged_at <= count and place.judged_at < ENOUGH
 
         def solved(model: pycolmap.Reconstruction, converged: float, *, bent: bool) -> float:
             return solve(
@@ -430,11 +441,12 @@ class GrowingModels:
                 steady=STEADY,
             )
 
-        loss = solved(place.model, converged, bent=place.bent and not undecided)
+        loss = solved(place.model, converged, bent=place.bent)
         if undecided:
             other = copy(place.model)
-            place.bent = loss > BENT * solved(other, ROUGHLY_CONVERGED, bent=True)
-            place.judged_at = place.converged_at
+            better = loss > BENT * solved(other, ROUGHLY_CONVERGED, bent=True)
+            place.bent = better and (count >= ENOUGH or _credible(other))
+            place.judged_at = count
             if place.bent:
                 solved(other, converged, bent=True)
                 place.model = other
@@ -562,6 +574,17 @@ class GrowingModels:
                 if i in rows and j in others:
                     matches[j] += len(pair.inliers)
         return matches
+
+
+def _scale(keyframes: Keyframes) -> float:
+    """Return the size at which features are extracted, relative to the images."""
+    return SCALE if max(keyframes.images.shape[1:3]) >= LARGE_PX else 1
+
+
+def _credible(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the distortion of a model of few images is likely to be real."""
+    radial = [one.params[i] for one in model.cameras.values() for i in one.extra_params_idxs()]
+    return any(abs(k) >= LEAST_BENT and k <= MOST_PINCUSHION for k in radial)
 
 
 def _common_world(one: pycolmap.Reconstruction, other: pycolmap.Reconstruction, seed: int) -> Any:

@@ -197,21 +197,30 @@ class Mapper:
         self._mapper = pycolmap.IncrementalMapper(cache)
         self._mapper.begin_reconstruction(model)
 
-    def register(self, image_id: int) -> bool:
-        """Add an image and refine its surroundings; return whether that was possible."""
+    def register(self, image_id: int, *, adjust: bool = True) -> bool:
+        """Add an image; return whether that was possible.
+
+        With `adjust`, its surroundings are refined; otherwise the caller refines the whole model.
+        """
         mapper, options = self._mapper, self._options
         if not mapper.register_next_image(self._mapping, image_id):
             return False
         mapper.triangulate_image(self._triangulation, image_id)
-        self._triangulated()
-        mapper.iterative_local_refinement(
-            1,
-            options.ba_local_max_refinement_change,
-            self._mapping,
-            self._robust(options.get_local_bundle_adjustment()),
-            self._triangulation,
-            image_id,
-        )
+        if adjust:
+            self._triangulated()
+            mapper.iterative_local_refinement(
+                1,
+                options.ba_local_max_refinement_change,
+                self._mapping,
+                self._robust(options.get_local_bundle_adjustment()),
+                self._triangulation,
+                image_id,
+            )
+        else:
+            mapper.complete_and_merge_tracks(self._triangulation)
+            mapper.retriangulate(self._triangulation)
+            mapper.filter_points(self._mapping)
+            self._triangulated()
         # What follows must not depend on how many images are added with one mapper.
         mapper.clear_modified_points3D()
         return True

@@ -10,27 +10,20 @@ from __future__ import annotations
 import numpy as np
 
 from pipeline.contract import Array
-from stages._kernels.compiling import kernel_decorator
+from stages._kernels.simd import LANES, bilinear, kernel, load, store
 
-__all__ = ["align", "compile_kernels"]
-
-kernel = kernel_decorator()
+__all__ = ["RADIUS_PX", "align", "compile_kernels"]
 
 RADIUS_PX = 5
-SIDE = 2 * RADIUS_PX + 1
 STEPS = 5
 SETTLED_PX = 0.003
 """Translation of a step, px, after which no further one follows."""
-
-_SPAN = np.arange(-RADIUS_PX, RADIUS_PX + 1, dtype=np.float32)
-_ACROSS, _DOWN = (axis.ravel() for axis in np.meshgrid(_SPAN, _SPAN))
-"""Pixels of a patch relative to its center, float32 [P] each."""
-_WEIGHTS = np.exp(-0.5 * (_ACROSS**2 + _DOWN**2) / (0.6 * RADIUS_PX) ** 2)
-_WEIGHTS /= _WEIGHTS.sum()
+ACROSS, DOWN, WEIGHT = range(3)
+"""Rows of a window, float32 [3, P]: its pixels relative to its center, and their weights."""
 
 
 def align(
-    images: Array, view: Array, xy: Array, warp: Array, reference: Array
+    images: Array, view: Array, xy: Array, warp: Array, reference: Array, radius_px: int = RADIUS_PX
 ) -> tuple[Array, Array, Array]:
     """Align the patches about points to those of their references.
 
@@ -41,6 +34,7 @@ def align(
         warp: From pixels about the reference to pixels about the point, float64 [N, 2, 2].
         reference: Row of the point that each one is aligned to, int64 [N]. Equal ones in a row
             are fastest.
+        radius_px: Radius of the square patches.
 
     Returns:
         The aligned points, float64 [N, 2]; the correlation of their patches with those of the
@@ -49,8 +43,11 @@ def align(
     """
     moved, correlation = np.empty_like(xy), np.empty(len(xy))
     variance = np.empty(len(xy))
-    _align(images, view, xy, warp, reference, moved, correlation, variance)
-    return moved, correlation, variance * float(np.sum(_WEIGHTS**2))
+    across, down = np.indices((2 * radius_px + 1,) * 2).reshape(2, -1)[::-1] - radius_px
+    weights = np.exp(-0.5 * (across**2 + down**2) / (0.6 * radius_px) ** 2)
+    window = np.array([across, down, weights / weights.sum()], np.float32)
+    _align(window, images, view, xy, warp, reference, moved, correlation, variance)
+    return moved, correlation, variance * float(np.sum(window[WEIGHT] ** 2))
 
 
 def compile_kernels() -> None:
@@ -60,76 +57,62 @@ def compile_kernels() -> None:
 
 
 @kernel()
-def _sample(image, x, y, warp, out):
+def _sample(window, image, x, y, warp, out):
     """Fill `out` [P] with the patch about a point, warped."""
-    height, width = image.shape
-    zero, one, half = np.float32(0), np.float32(1), np.float32(0.5)
-    right, bottom = np.float32(width - 1), np.float32(height - 1)
-    a, b, c, d = (
-        np.float32(warp[0, 0]),
-        np.float32(warp[0, 1]),
-        np.float32(warp[1, 0]),
-        np.float32(warp[1, 1]),
-    )
-    x0, y0 = np.float32(x) - half, np.float32(y) - half
-    for k in range(SIDE * SIDE):
-        u = x0 + a * _ACROSS[k] + b * _DOWN[k]
-        v = y0 + c * _ACROSS[k] + d * _DOWN[k]
-        u, v = min(max(u, zero), right), min(max(v, zero), bottom)
-        column, row = min(np.int64(u), width - 2), min(np.int64(v), height - 2)
-        fx, fy = u - np.float32(column), v - np.float32(row)
-        top = image[row, column] * (one - fx) + image[row, column + 1] * fx
-        low = image[row + 1, column] * (one - fx) + image[row + 1, column + 1] * fx
-        out[k] = top * (one - fy) + low * fy
+    a, b, c, d = warp[0, 0], warp[0, 1], warp[1, 0], warp[1, 1]
+    for k in range(0, len(out), LANES):
+        across, down = load(window, ACROSS, k), load(window, DOWN, k)
+        u, v = x - 0.5 + a * across + b * down, y - 0.5 + c * across + d * down
+        store(bilinear(image, u, v)[0], out, k)
 
 
 @kernel()
-def _normalize(patch):
+def _normalize(window, patch):
     """Give a patch the weighted mean 0 and deviation 1; return its deviation."""
     mean = np.float32(0)
-    for k in range(SIDE * SIDE):
-        mean += _WEIGHTS[k] * patch[k]
+    for k in range(len(patch)):
+        mean += window[WEIGHT, k] * patch[k]
     square = np.float32(0)
-    for k in range(SIDE * SIDE):
+    for k in range(len(patch)):
         patch[k] -= mean
-        square += _WEIGHTS[k] * patch[k] * patch[k]
+        square += window[WEIGHT, k] * patch[k] * patch[k]
     deviation = np.sqrt(square) + np.float32(1e-3)
-    for k in range(SIDE * SIDE):
+    for k in range(len(patch)):
         patch[k] /= deviation
     return deviation
 
 
 @kernel()
-def _template(image, x, y, still, patch, before, after, descent, inverse):
+def _template(window, image, x, y, still, patch, before, after, descent, inverse):
     """Fill the patch [P] of a reference, its steepest descent [6, P] and inverse Hessian [6, 6].
 
     The parameters are the translation and the four of a linear map. What a change of gain or
     offset explains is projected out.
     """
-    _sample(image, x, y, still, patch)
-    contrast = _normalize(patch)
+    _sample(window, image, x, y, still, patch)
+    contrast = _normalize(window, patch)
     for axis in range(2):
         dx, dy = 0.5 * (1 - axis), 0.5 * axis
-        _sample(image, x - dx, y - dy, still, before)
-        _sample(image, x + dx, y + dy, still, after)
-        for k in range(SIDE * SIDE):
+        _sample(window, image, x - dx, y - dy, still, before)
+        _sample(window, image, x + dx, y + dy, still, after)
+        for k in range(len(patch)):
             slope = (after[k] - before[k]) / contrast
             descent[axis, k] = slope
-            descent[2 + 2 * axis, k] = slope * _ACROSS[k]
-            descent[3 + 2 * axis, k] = slope * _DOWN[k]
+            descent[2 + 2 * axis, k] = slope * window[ACROSS, k]
+            descent[3 + 2 * axis, k] = slope * window[DOWN, k]
     for i in range(6):
         mean, like = np.float32(0), np.float32(0)
-        for k in range(SIDE * SIDE):
-            mean += _WEIGHTS[k] * descent[i, k]
-            like += _WEIGHTS[k] * descent[i, k] * patch[k]
-        for k in range(SIDE * SIDE):
+        for k in range(len(patch)):
+            mean += window[WEIGHT, k] * descent[i, k]
+            like += window[WEIGHT, k] * descent[i, k] * patch[k]
+        for k in range(len(patch)):
             descent[i, k] -= mean + like * patch[k]
     hessian = np.zeros((6, 6))
     for i in range(6):
         for j in range(i + 1):
             total = np.float32(0)
-            for k in range(SIDE * SIDE):
-                total += _WEIGHTS[k] * descent[i, k] * descent[j, k]
+            for k in range(len(patch)):
+                total += window[WEIGHT, k] * descent[i, k] * descent[j, k]
             hessian[i, j] = hessian[j, i] = total
     trace = 1e-6
     for i in range(6):
@@ -138,8 +121,8 @@ def _template(image, x, y, still, patch, before, after, descent, inverse):
         hessian[i, i] += 1e-6 * trace
     _invert(hessian, inverse)
     for i in range(6):
-        for k in range(SIDE * SIDE):
-            descent[i, k] *= _WEIGHTS[k]
+        for k in range(len(patch)):
+            descent[i, k] *= window[WEIGHT, k]
 
 
 @kernel()
@@ -163,9 +146,9 @@ def _invert(matrix, out):
 
 
 @kernel()
-def _align(images, view, xy, start, reference, moved, correlation, variance):
+def _align(window, images, view, xy, start, reference, moved, correlation, variance):
     """Fill the last three arrays; see `align`."""
-    size = SIDE * SIDE
+    size = window.shape[1]
     patch, target = np.empty(size, np.float32), np.empty(size, np.float32)
     before, after = np.empty(size, np.float32), np.empty(size, np.float32)
     descent, inverse = np.empty((6, size), np.float32), np.empty((6, 6))
@@ -176,13 +159,15 @@ def _align(images, view, xy, start, reference, moved, correlation, variance):
         if r != known:
             known = r
             image = images[view[r]]
-            _template(image, xy[r, 0], xy[r, 1], still, target, before, after, descent, inverse)
+            _template(
+                window, image, xy[r, 0], xy[r, 1], still, target, before, after, descent, inverse
+            )
         image = images[view[n]]
         x, y = xy[n]
         warp[:] = start[n]
         for _ in range(STEPS):
-            _sample(image, x, y, warp, patch)
-            _normalize(patch)
+            _sample(window, image, x, y, warp, patch)
+            _normalize(window, patch)
             step[:] = 0
             for i in range(6):
                 slope = np.float32(0)
@@ -202,11 +187,11 @@ def _align(images, view, xy, start, reference, moved, correlation, variance):
             y -= warp[1, 0] * dx + warp[1, 1] * dy
             if dx * dx + dy * dy < SETTLED_PX * SETTLED_PX:
                 break
-        _sample(image, x, y, warp, patch)
-        _normalize(patch)
+        _sample(window, image, x, y, warp, patch)
+        _normalize(window, patch)
         alike = np.float32(0)
         for k in range(size):
-            alike += _WEIGHTS[k] * patch[k] * target[k]
+            alike += window[WEIGHT, k] * patch[k] * target[k]
         moved[n, 0], moved[n, 1] = x, y
         correlation[n] = alike
         variance[n] = inverse[0, 0] + inverse[1, 1]

@@ -18,7 +18,7 @@ import numpy as np
 from pipeline.contract import Array
 from pipeline.errors import later
 from stages.pose._model_arrays import observations_of
-from stages.pose._patch_alignment import align
+from stages.pose._patch_alignment import RADIUS_PX, align
 from stages.pose._threads import in_threads
 
 pycolmap = later("pycolmap")
@@ -94,6 +94,7 @@ def refine_observations(
     images: Array,
     refined: dict[int, Array] | None = None,
     smooth: SmoothedImages | None = None,
+    radius_px: int = RADIUS_PX,
 ) -> float:
     """Move the observations of a model to where their patches match best.
 
@@ -104,6 +105,7 @@ def refine_observations(
             that are missing are added. Only points that those observe are refined, and what was
             refined before stays. None: everything is refined.
         smooth: Images that were needed for an earlier model.
+        radius_px: Radius of the patches.
 
     Returns:
         Share of the observations that could be aligned.
@@ -119,7 +121,7 @@ def refine_observations(
     xy, aligned = seen.xy.copy(), np.zeros(len(seen.point), bool)
     starts = np.searchsorted(seen.point, np.arange(0, seen.point[-1] + 1, POINTS_AT_ONCE))
     parts = [slice(*ends) for ends in zip(starts, [*starts[1:], len(seen.point)], strict=True)]
-    found = in_threads(lambda rows: _aligned(seen, rows, smooth.gray, at[rows]), parts)
+    found = in_threads(lambda rows: _aligned(seen, rows, smooth.gray, at[rows], radius_px), parts)
     for rows, (moved, good) in zip(parts, found, strict=True):
         xy[rows], aligned[rows] = moved, good
     if refined is not None:
@@ -206,10 +208,12 @@ def _warps(
     return reference, appearance @ _inverse(appearance[reference])
 
 
-def _aligned(seen: _Observations, rows: slice, images: Array, image: Array) -> tuple[Array, Array]:
+def _aligned(
+    seen: _Observations, rows: slice, images: Array, image: Array, radius_px: int
+) -> tuple[Array, Array]:
     """Return refined positions [N, 2] of some observations, and which were aligned, bool [N]."""
     start, reference = seen.xy[rows], seen.reference[rows] - rows.start
-    xy, correlation, spread = align(images, image, start, seen.warp[rows], reference)
+    xy, correlation, spread = align(images, image, start, seen.warp[rows], reference, radius_px)
     variance = spread * 2 * np.maximum(1 - correlation, LEAST_RESIDUAL)
     good = (
         (correlation > LEAST_CORRELATION)
