@@ -13,7 +13,7 @@ live, and its run folder is read as it changes. A row a film:
 - keyframes that had a pose while the camera ran (bar: 95 %); trajectory error as a percentage of
   the path when the film ends and after the last refinement (bar: .15, closed loops .05);
 - how long after it was seen twice, at an angle of 2 degrees, a point of the surface is in
-  `points.ply`: median and 95th percentile (bar: 3 s);
+  `points.ply`: median, 95th percentile, and the share within the bar of 3 s;
 - F-score at 5 cm of the cloud when the film ends, of the last one, and of `reel3d run` on the file;
 - how long after a covered lens is free again the camera is back in the same world (bar: 2 s);
 - places, and the PSNR of the splats on held-out views;
@@ -43,6 +43,7 @@ from benchmarks.continued import measured
 from benchmarks.live_films import FOLDER, Filmed, filmed
 from benchmarks.live_run import CLOUD, TRAJECTORY, State, Usage, Watched, watched
 from benchmarks.live_score import (
+    GRACE_S,
     Trajectory,
     clouds,
     delays,
@@ -63,6 +64,7 @@ HEADS = [
     "tracked",
     "error %: live, end",
     "in the cloud after s: median, 95 %",
+    "within 3 s",
     "F: live, end, file",
     "found again s",
     "places",
@@ -97,6 +99,7 @@ class Result:
     live_error_percent: float
     error_percent: float
     delay_s: tuple[float, float]
+    in_time_share: float
     live_f: float
     f: float
     file_f: float
@@ -115,7 +118,7 @@ class Result:
         cells = [self.name, f"{100 * self.dropped_share:.1f} %"]
         cells += [f"{sum(self.cpu_ms.values()):.0f} ({cpu})", f"{100 * self.tracked_share:.0f} %"]
         cells += [f"{self.live_error_percent:.3f}, {self.error_percent:.4f}"]
-        cells += ["{:.1f}, {:.1f}".format(*self.delay_s)]
+        cells += ["{:.1f}, {:.1f}".format(*self.delay_s), f"{100 * self.in_time_share:.0f} %"]
         cells += [
             f"{self.live_f:.3f}, {self.f:.3f}, {self.file_f:.3f}",
             f"{self.found_again_s:.1f}",
@@ -151,6 +154,7 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
         live_error_percent=error(growing(trajectories, run)),
         error_percent=error(trajectories),
         delay_s=tuple(np.percentile(late_s, [50, 95])) if len(late_s) else (np.nan, np.nan),
+        in_time_share=float(np.mean(late_s <= GRACE_S)) if len(late_s) else np.nan,
         live_f=f_score(film, live_clouds[-1][1], seconds) if live_clouds else 0.0,
         f=f_score(film, last[-1][1], seconds) if last else 0.0,
         file_f=on_file,

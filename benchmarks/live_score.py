@@ -19,6 +19,7 @@ from stages._geometry.transforms import align_cameras
 from tests.support.scenes import Similarity, cloud_score, trajectory_error
 
 __all__ = [
+    "GRACE_S",
     "Trajectory",
     "clouds",
     "delays",
@@ -126,7 +127,9 @@ def delays(film: Filmed, clouds: list[tuple[float, Array]], seconds: float) -> A
     there_s = np.full(len(rows), np.inf)
     last = np.zeros(len(rows), np.bool_)
     for at_s, xyz in clouds:
-        apart, _ = cKDTree(xyz).query(surface, distance_upper_bound=WITHIN_M)
+        apart, _ = cKDTree(xyz, balanced_tree=False, compact_nodes=False).query(
+            surface, distance_upper_bound=WITHIN_M
+        )
         last = np.isfinite(apart)
         there_s[last] = np.minimum(there_s[last], at_s)
     return np.maximum(there_s - twice_s, 0)[last]

@@ -58,9 +58,6 @@ log = logging.getLogger(__name__)
 
 LESS_URGENT = 10
 """Niceness of the reconstruction while a camera runs: events come first."""
-POSES_NICENESS = 14
-"""Niceness of poses while a camera runs: depth and surface of the last ones are finished first.
-Measured on two busy cores: the first cloud appears 0.9 s earlier."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
@@ -396,11 +393,7 @@ class _StageRunner:
         report = runner.report_of(self._planned)
         self._stage = link.stage(link.choice.options)
         if link.stage.isolated:
-            self._child = ChildProcess(
-                [self._stage],
-                [(link.choice.step, link.choice.model)],
-                niceness=POSES_NICENESS if link.stage.grows and runner.live else None,
-            )
+            self._child = ChildProcess([self._stage], [(link.choice.step, link.choice.model)])
             self._child.open(runner.context(self._planned.name, _forget), [report])
         else:
             self._stage.open(runner.context(self._planned.name, report))

@@ -70,11 +70,10 @@ class ChildProcess:
         stages: list[Stage[Any]],
         specs: list[tuple[str, str]],
         silence_s: float | None = None,
-        niceness: int | None = None,
     ) -> None:
         """Prepare a child for `stages`, whose (step, model) names are `specs`.
 
-        `silence_s` is the deadline if the stages define none; `niceness` is inherited if None.
+        `silence_s` is the deadline if the stages define none.
         """
         self._specs = [
             _Model(step, model, stage.config.model_dump())
@@ -83,7 +82,6 @@ class ChildProcess:
         self._name = "+".join(f"{step}/{model}" for step, model in specs)
         limits = [stage.deadline_s for stage in stages if stage.deadline_s is not None]
         self._deadline_s = max(limits) if limits else silence_s
-        self._niceness = niceness
         self._worker: WorkerProcess | None = None
         self._connection: Connection | None = None
         self._busy = False
@@ -102,9 +100,6 @@ class ChildProcess:
         own callback.
         """
         self._worker = take_process()
-        if self._niceness is not None:
-            with suppress(OSError):
-                os.setpriority(os.PRIO_PROCESS, self._worker.process.pid, self._niceness)
         self._connection = Connection(self._worker.connection.detach())
         if len(self._specs) > 1:
             _heads.add(self)

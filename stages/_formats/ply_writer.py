@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -46,7 +47,7 @@ def write_ply(
     # A slice copies nothing.
     rows = slice(None) if kept.all() else kept
     for names, column in {**columns, **extra}.items():
-        table[names] = column[rows]
+        _fill(table[names], column[rows])
     header = ["ply", "format binary_little_endian 1.0"]
     # A line of the header ends at the first line break.
     header += ["comment " + " ".join(text.split()) for text in comments]
@@ -60,7 +61,7 @@ def write_ply(
     if triangles is not None:
         faces = np.empty(len(whole), dtype=FACE)
         faces["count"] = 3
-        faces["vertices"] = whole
+        _fill(faces["vertices"], whole)
         header += [f"element face {len(faces)}", "property list uchar int vertex_indices"]
     with path.open("wb") as file:
         file.write("\n".join([*header, "end_header", ""]).encode("ascii", "replace"))
@@ -69,3 +70,9 @@ def write_ply(
         if faces is not None:
             file.write(faces.view(np.uint8).data)
     return len(kept) - len(table)
+
+
+def _fill(field: npt.NDArray[Any], values: npt.NDArray[Any]) -> None:
+    """Assign to a field of a table, each row as one value: numpy is slow along short axes."""
+    row = np.dtype((np.void, field.itemsize * math.prod(field.shape[1:])))
+    field.view(row)[:] = np.ascontiguousarray(values, field.dtype).view(row)

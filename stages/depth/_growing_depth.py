@@ -15,22 +15,20 @@ from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth
 
 __all__ = ["QUICK", "GrowingDepth", "select_views"]
 
-QUICK = Effort(sweep_neighbors=3, sweep_step_px=1.4, plane_points=3000, confirmed=1)
-"""Measured on three films at 640x360: F-scores of the cloud at 5 cm that are up to .01 lower than
-with 4 neighbors and steps of 1 px, in three quarters of the time. With few neighbors, one that
-agrees is enough: means over all states of .79, .76 and .71 instead of .76, .75 and .71."""
+QUICK = Effort(sweep_step_px=1.4, plane_points=3000, confirmed=1)
+"""Measured on three films at 640x360: steps of 1 px give no better F-scores of the cloud at 5 cm.
+With few neighbors, one that agrees is enough: means over all states of .79, .76 and .71 instead of
+.76, .75 and .71."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
 MOVED_AGAIN, AGAIN = 1, 2
 """Number of views that are estimated again with each state of a growing place because they moved,
-and of those that waited or were compared with earlier ones only: what is new must not wait for
+and of those that were compared with earlier ones only: what is new must not wait for
 them. Measured on six films: the same F-scores as with 2 that moved, in a tenth less time."""
 LEAST_POINTS = 20
 """Number of sparse points that give the scale of a map that is not estimated again yet."""
-DENSE = 6, 10
-"""Numbers of views with which a place of a camera begins. They are close to each other, so every
-second one can wait: the place appears in half the time. Measured on three films: the same F-score
-after the next state."""
+SAME_SCALE = 5e-4
+"""Change of that scale below which the map stays, and need not be copied."""
 KEPT = 3 * BESIDE
 """Number of newest views whose estimates are kept."""
 MOVED, TURNED, ZOOMED = 0.02, 0.001, 0.005
@@ -55,11 +53,8 @@ class GrowingDepth:
         """With which each map was made."""
         self._estimates: dict[int, tuple[Estimates, Camera]] = {}
         """What the newest maps were made from, and with which cameras."""
-        self._waiting: set[int] = set()
-        """Views that have no depth yet, since others are close to them."""
         self._one_sided: set[int] = set()
         """Views that were compared with earlier ones only."""
-        self._unknown: npt.NDArray[np.float32] = np.empty((0, 0), np.float32)
         self._stack = GrowingStack()
 
     def update(self, views: Views, *, late: bool = False) -> npt.NDArray[np.float32]:
@@ -77,9 +72,6 @@ class GrowingDepth:
                 an F-score of .83 instead of .84.
         """
         index = views.index.tolist()
-        begins = views.growing and not self._maps
-        if begins and DENSE[0] <= len(index) <= DENSE[1]:
-            self._waiting = set(index[-2::-2])
         before = np.roll(views.T_world_camera, 1, axis=0)
         steps = invert(before) @ views.T_world_camera
         # The first view has the last one before it, which is another one every time.
@@ -92,7 +84,7 @@ class GrowingDepth:
         self._estimates = {
             i: self._estimates[i] for i, kept in zip(newest, same, strict=True) if kept
         }
-        moved, others = (0, 0) if late or begins else (MOVED_AGAIN, AGAIN)
+        moved, others = (0, 0) if late else (MOVED_AGAIN, AGAIN)
         if not views.growing:
             moved = others = len(index)
         due = self._due(index, holds, moved, others)
@@ -103,26 +95,22 @@ class GrowingDepth:
             self._estimate(views, due, cameras)
             self._cameras |= {index[row]: cameras[index[row]] for row in np.flatnonzero(due)}
         # What belongs to no view any more would be taken for the depth of one that comes back.
-        self._maps = {i: self._maps[i] for i in index if i in self._maps}
+        self._maps = {i: self._maps[i] for i in index}
         self._cameras = {i: self._cameras[i] for i in self._maps}
-        if self._unknown.shape != views.images.shape[1:3]:
-            self._unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
-        maps = [self._maps.get(i, self._unknown) for i in index]
-        return self._stack.of(maps, lambda depth: depth)
+        return self._stack.of(list(self._maps.values()), lambda depth: depth)
 
     def _due(
         self, index: list[int], holds: npt.NDArray[np.bool_], moved: int, others: int
     ) -> npt.NDArray[np.bool_]:
         """Return the views to estimate now, bool [K].
 
-        These are new ones, at most so many that moved, and at most so many `others`: that waited,
-        and that were one-sided.
+        These are new ones, at most so many that moved, and at most so many `others` that were
+        one-sided.
         """
         known = ~holds & np.isin(index, list(self._maps))
-        waited = ~holds & np.isin(index, list(self._waiting))
         one_sided = np.isin(index, list(self._one_sided - {index[-1]}))
-        due = ~(holds | known | waited)
-        for some, most in ((known, moved), (waited, others), (one_sided, others)):
+        due = ~(holds | known)
+        for some, most in ((known, moved), (one_sided, others)):
             rows = np.flatnonzero(some)
             due[rows[max(len(rows) - most, 0) :]] = True
         return due
@@ -131,15 +119,14 @@ class GrowingDepth:
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]
     ) -> None:
         """Estimate the depth of some views with the help of those beside them."""
-        around = np.convolve(due, np.ones(2 * BESIDE + 1), mode="same")[: len(due)]
+        around = np.convolve(due, np.ones(2 * BESIDE + 1))[BESIDE:-BESIDE]
         made = set(views.index[due].tolist())
         for i in self._one_sided & made:
             self._estimates.pop(i, None)
         self._one_sided = self._one_sided - made & set(views.index.tolist())
         if due[-1] and views.growing:
             self._one_sided.add(int(views.index[-1]))
-        self._waiting -= made
-        rows = np.flatnonzero(around * ~np.isin(views.index, list(self._waiting)))
+        rows = np.flatnonzero(around)
         wanted = np.flatnonzero(due[rows]).tolist()
         index = views.index[rows].tolist()
         known = {n: self._estimates[i][0] for n, i in enumerate(index) if i in self._estimates}
@@ -159,7 +146,8 @@ def _rescaled(depth: npt.NDArray[np.float32], views: Views, row: int) -> npt.NDA
     x, y = np.clip(views.observed_xy[mine].astype(np.int64), 0, (width - 1, height - 1)).T
     ratio = z / depth[y, x]
     ratio = ratio[np.isfinite(ratio)]
-    return depth * np.float32(np.median(ratio)) if len(ratio) >= LEAST_POINTS else depth
+    scale = np.float32(np.median(ratio) if len(ratio) >= LEAST_POINTS else 1)
+    return depth if abs(scale - 1) < SAME_SCALE else depth * scale
 
 
 def _same(cameras: list[Camera], others: list[Camera]) -> npt.NDArray[np.bool_]:

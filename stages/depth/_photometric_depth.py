@@ -34,6 +34,8 @@ Map = npt.NDArray[np.float32]
 WORKING_PX = 320
 """Minimum longer side in px of the compared images, unless the views are smaller."""
 PLANES = 64
+SWEEP_NEIGHBORS = 4
+"""Number of neighbors used in the sweep, the expensive half; the refinement uses all."""
 ROUNDS = (5, 5), (4, 4)
 """Radii in px of the refinement's windows, each followed by smoothing: before and after the views
 are compared. Measured on five growing places: with one each, F-scores at 5 cm that are .005 to .02
@@ -67,8 +69,6 @@ class Effort:
     """Longer side of the images used for the plane sweep. Measured on a rendered arc, at 320, 240
     and 200 px: 178, 78 and 44 CPU ms per view; share of pixels known within 3 % after the
     refinement .725, .718, .716."""
-    sweep_neighbors: int = 4
-    """Number of neighbors used in the sweep, the expensive half; the refinement uses all."""
     sweep_step_px: float = 1.0
     """Image motion from one plane of the sweep to the next."""
     plane_points: int = 15_000
@@ -233,7 +233,7 @@ class _Matcher:
         """Return the inverse depth [H, W] of view i from the images alone; 0 without neighbors."""
         near = np.zeros_like(self._gray[i])
         effort = self._effort
-        mates = self.neighbors[i][: effort.sweep_neighbors]
+        mates = self.neighbors[i][:SWEEP_NEIGHBORS]
         swept = sweep(
             self.rig, i, mates, self._small, self._small_scale, PLANES, step_px=effort.sweep_step_px
         )

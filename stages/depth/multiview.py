@@ -21,9 +21,9 @@ from stages.depth._photometric_depth import Effort, PhotometricDepth, Photometri
 
 __all__ = ["Config", "Model"]
 
-QUICK_NEIGHBORS = 4
-"""Maximum number of views to compare each view with while the place grows. With 5, it takes a tenth
-more time, for the same F-score on four films."""
+QUICK_NEIGHBORS = 6
+"""Maximum number of views to compare each view with while the place grows. Measured on three films:
+1 to 2 % more of the pixels are known than with 4."""
 LATE_S = 0.5
 """Time for a state of a growing place above which only new views are estimated, if the next state
 waits already. Measured on four rooms: an F-score of .84 when the film ends, with 0 .83."""
@@ -36,7 +36,7 @@ class Config(PhotometricOptions):
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     @classmethod
     def compile_kernels(cls) -> None:

@@ -21,17 +21,18 @@ MAX_BLOCKS = 80_000
 """Limit of 0.5 GB of voxels; the mesh is additional."""
 STRIDE, GROWING_STRIDE = 4, 16
 """Spacing in px of the depths that give the scale of the scene."""
-RELIABLE = 1.0
 GROWING = 2.0
 """Factor on the size of the voxels while a place grows. Measured on 50 views at 640x360 in 23
-states: 0.15 CPU s a view and an F-score of .78 at 5 cm; with 1.6, .25 s and .79."""
-MAX_DEPTH, GROWING_MAX_DEPTH = 4.0, 2.0
+states: an F-score of .78 at 5 cm; with 1.6, .79 in two thirds more time."""
+MAX_DEPTH, GROWING_MAX_DEPTH = 4.0, 3.0
 """Maximum depth, as a multiple of the median depth. What is farther is off by more voxels, and few
 views have confirmed it yet; most of it comes closer later. Measured on a walk through four rooms:
-an F-score of .85 instead of .82 at 5 cm; in single rooms, nothing changes."""
+with 2, an F-score at 5 cm that is .02 higher, but a thirtieth of the surface seconds later."""
+GROWING_NEAR = 2.0
+"""Depth up to which pixels decide the size of the voxels of a growing place, in the same unit."""
 MIN_VIEWS, GROWING_MIN_VIEWS = 3.0, 1.0
 """Number of views that must have seen a surface. That of a growing place need not wait for a second
-depth map: each is already confirmed by the views beside it. Measured on three films: .01 more."""
+depth map: each is already confirmed by the views beside it."""
 
 
 class Config(Options):
@@ -106,12 +107,14 @@ class Model(Stage[Config]):
         farthest = min((self.config.max_depth or unset) * median, float(known.max()))
         # The area of a pixel grows with the square of its depth: with the root mean square, a map
         # fills as many surface voxels as it has pixels, divided by `pixels` squared.
-        typical = float(np.sqrt(np.mean(np.square(known[known <= farthest], dtype=np.float64))))
+        near = min(farthest, GROWING_NEAR * median) if views.incremental else farthest
+        typical = float(np.sqrt(np.mean(np.square(known[known <= near], dtype=np.float64))))
         coarser = GROWING if views.incremental else 1.0
         voxel = self.config.voxel or coarser * self.config.pixels * typical / focal
         grid = self._grown if views.incremental else None
         if grid is None or not self._update(grid, views, depth, farthest):
-            reliable = RELIABLE * median if views.incremental else np.inf
+            # A growing place sees surfaces from afar first; closer views are to correct them.
+            reliable = median if views.incremental else np.inf
             grid = self._integrate(views, depth, voxel, farthest, reliable)
         self._grown = grid if views.growing else None
         count = len(views.images)
