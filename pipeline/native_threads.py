@@ -14,5 +14,7 @@ SETTINGS = {
     # Number of times that a thread looks for work before it sleeps; by default 10,000 and 2,000.
     "OPENCV_THREAD_POOL_ACTIVE_WAIT_MAIN": "200",
     "OPENCV_THREAD_POOL_ACTIVE_WAIT_WORKER": "200",
+    # Its own allocator keeps megabytes for each thread, in addition to what malloc keeps.
+    "ARROW_DEFAULT_MEMORY_POOL": "system",
 }
 """Environment variables; those of the user take precedence."""

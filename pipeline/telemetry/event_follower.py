@@ -101,11 +101,11 @@ class _EventFile:
             stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
             if stamp == self._stamp:
                 return []
-            lines = self._path.read_bytes().splitlines()
+            with self._path.open("rb") as lines:
+                new = [line for line in lines if hash(line) not in self._seen]
         except OSError:
             # There is no event yet, or a network drive is away: the next call reads all of them.
             return []
         self._stamp = stamp
-        new = [line for line in lines if hash(line) not in self._seen]
         self._seen.update(map(hash, new))
         return [json.dumps({**self._fields, **json.loads(line)}) for line in new]

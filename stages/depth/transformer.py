@@ -110,7 +110,7 @@ class Config(LearnedOptions):
 class Model(LearnedStage[Config]):
     """A network of transformers, aligned and fused."""
 
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 4
 
     task = TASK
     known = KNOWN

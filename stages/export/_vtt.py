@@ -3,26 +3,30 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 __all__ = ["chapters", "timestamp"]
 
 
-def chapters(events: Iterable[dict[str, Any]]) -> str:
-    """Return the events as WebVTT chapters.
+def chapters(events: Iterable[dict[str, Any]]) -> Iterator[str]:
+    """Yield a file of WebVTT chapters piece by piece, from events in order of their start.
 
     Chapters must nest (HTML, "WebVTT file using only nested cues"): an event that extends past the
     end of one that began before it is split there into two cues.
     """
-    queue = [
+    yield "WEBVTT\n"
+    cues = (
         (_milliseconds(e["start_s"]), -_milliseconds(e["end_s"]), n, _cue_text(e["label"]))
         for n, e in enumerate(events)
-    ]
-    heapq.heapify(queue)
-    cues: list[str] = []
+    )
+    queue: list[tuple[int, int, int, str]] = []
     enclosing: list[int] = []
-    while queue:
+    following = next(cues, None)
+    while queue or following:
+        while following and (not queue or following[0] <= queue[0][0]):
+            heapq.heappush(queue, following)
+            following = next(cues, None)
         start, minus_end, n, text = heapq.heappop(queue)
         end = max(-minus_end, start + 1)
         while enclosing and enclosing[-1] <= start:
@@ -31,8 +35,7 @@ def chapters(events: Iterable[dict[str, Any]]) -> str:
             heapq.heappush(queue, (enclosing[-1], -end, n, text))
             end = enclosing[-1]
         enclosing.append(end)
-        cues.append(f"{timestamp(start)} --> {timestamp(end)}\n{text}\n")
-    return "\n".join(["WEBVTT\n", *cues])
+        yield f"\n{timestamp(start)} --> {timestamp(end)}\n{text}\n"
 
 
 def _milliseconds(time_s: float) -> int:

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from pipeline.contract import Actions, Context, Options, Stage, Tracks
 from pipeline.contract.wall_clock import started_at, utc_text
+from stages.export._event_table import Event, EventTable
 from stages.export._publish import publish
 from stages.export._renewal import Renewal
 from stages.export._scratch import Scratch, Spool
@@ -19,9 +20,6 @@ from stages.export._vtt import chapters
 
 __all__ = ["Config", "Model"]
 
-KINDS = ("shot", "camera", "object", "action")
-
-Event = dict[str, Any]
 Row = list[Any]
 """Start and end (ns), kind, label, model and score; for a tracked object also its number and its
 first and last box."""
@@ -51,9 +49,9 @@ class Model(Stage[Config]):
         """Start without events."""
         super().open(context)
         assert context.folder is not None, "exporters are opened with a run folder"
+        self._events = EventTable()
         self._scratch = Scratch(self)
         self._spool = Spool(self._scratch, "events", context.folder / "events.jsonl")
-        self._events: dict[tuple[Any, ...], Event] = {}
         self._renewal = Renewal(self.config.every_s, at_once=True)
         self._folder = context.folder
         self._started_ns: int | None = None
@@ -70,21 +68,21 @@ class Model(Stage[Config]):
             self._write()
 
     def _take(self, rows: Iterable[Row]) -> None:
-        if not self._events:
-            self._started_ns = started_at(self._folder)
-        for start_ns, end_ns, kind, label, model, score, *thing in rows:
-            event = {
-                "start_s": start_ns / 1e9,
-                "end_s": end_ns / 1e9,
-                **self._utc(start_ns, end_ns),
-                "label": label,
-                "kind": kind,
-                "score": round(score, 4) if math.isfinite(score) else None,
-                "model": model,
-            }
-            if thing:
-                event |= dict(zip(("track", "start_box", "end_box"), thing, strict=True))
-            self._events[start_ns, end_ns, kind, label, model, *thing[:1]] = event
+        self._started_ns = self._started_ns or started_at(self._folder)
+        self._events.add(map(self._event, rows))
+
+    def _event(self, row: Row) -> Event:
+        start_ns, end_ns, kind, label, model, score, *thing = row
+        return {
+            "start_s": start_ns / 1e9,
+            "end_s": end_ns / 1e9,
+            **self._utc(start_ns, end_ns),
+            "label": label,
+            "kind": kind,
+            "score": round(score, 4) if math.isfinite(score) else None,
+            "model": model,
+            **dict(zip(("track", "start_box", "end_box"), thing, strict=False)),
+        }
 
     def _utc(self, start_ns: int, end_ns: int) -> Event:
         zero_ns = self._started_ns
@@ -105,6 +103,7 @@ class Model(Stage[Config]):
     def close(self) -> None:
         """Close the spool."""
         if hasattr(self, "_spool"):
+            self._events.close()
             self._spool.close()
             self._scratch.close()
 
@@ -114,19 +113,13 @@ class Model(Stage[Config]):
 
     def _write(self) -> None:
         with self._renewal.writing():
-            events = sorted(self._events.values(), key=_order)
-            with publish(self, "events.jsonl", "events") as path:
-                lines = (json.dumps(event, ensure_ascii=False, allow_nan=False) for event in events)
-                path.write_text("".join(line + "\n" for line in lines), encoding="utf-8")
-            with publish(self, "actions.vtt", "chapters") as path:
-                # Objects that appear and disappear side by side are not useful chapters.
-                untracked = (event for event in events if "track" not in event)
-                path.write_text(chapters(untracked), encoding="utf-8")
+            self._publish("events.jsonl", "events", self._events.lines())
+            # Objects that appear and disappear side by side are not useful chapters.
+            self._publish("actions.vtt", "chapters", chapters(self._events.untracked()))
 
-
-def _order(event: Event) -> tuple[Any, ...]:
-    rank = KINDS.index(event["kind"]) if event["kind"] in KINDS else len(KINDS)
-    return event["start_s"], -event["end_s"], rank, event["label"], event.get("track", 0)
+    def _publish(self, name: str, kind: str, texts: Iterable[str]) -> None:
+        with publish(self, name, kind) as path, path.open("w", encoding="utf-8") as file:
+            file.writelines(texts)
 
 
 def _rows(message: Actions | Tracks) -> list[Row]:

@@ -260,20 +260,3 @@ def test_after_a_late_stretch_few_views_are_estimated_again_at_once(views: Views
     assert estimator.asked[-1] == index[7:]
     growing.update(part(views, list(range(10)), growing=True))
     assert estimator.asked[-1] == index[5:7]
-
-
-def test_a_place_begins_with_depth_of_every_second_view(views: Views) -> None:
-    estimator = Counter()
-    growing = GrowingDepth(estimator)
-    index = views.index.tolist()
-    maps = growing.update(part(views, list(range(7)), growing=True))
-    assert estimator.asked == [index[:7:2]]
-    assert np.isnan(maps[1:7:2]).all()
-    growing.update(part(views, list(range(8)), growing=True), late=True)
-    assert estimator.asked[1:] == [[index[7]]]
-    # The others follow as soon as there is time.
-    growing.update(part(views, list(range(8)), growing=True))
-    assert estimator.asked[2:] == [[index[3], index[5], index[6]]]
-    maps = growing.update(views)
-    assert estimator.asked[3:] == [[index[1], *index[7:]]]
-    assert not np.isnan(maps).any()

@@ -1,5 +1,7 @@
 """The kernels of depth against plain numpy, exact geometry and OpenCV."""
 
+import itertools
+
 import cv2
 import numpy as np
 import pytest
@@ -12,7 +14,7 @@ from stages.depth._planar import smooth_planes
 from stages.depth._refine import SUPPORT, expected_error, refine
 from stages.depth._rig import Rig, choose_neighbors
 from stages.depth._scene_planes import continued, find_planes
-from stages.depth._sweep import WORST, _costs, enlarge
+from stages.depth._sweep import JUMP_COST, STEP_COST, WORST, _aggregate, _costs, enlarge
 from tests.support.posed import posed_views
 from tests.support.scenes import Truth, alone
 
@@ -99,6 +101,38 @@ def test_depth_ends_where_the_color_does() -> None:
     rims = near_rims(true, 2)
     assert rims[30:60, 40:70].sum() == 30 * 30 - 26 * 26
     assert rims.sum() == rims[30:60, 40:70].sum()
+
+
+def test_dark_and_light_colors_are_followed_alike() -> None:
+    colors = np.random.default_rng(2).integers(100, 140, (40, 51, 3), np.uint8)
+    colors[:, 25:] += 30
+    near = np.full((40, 51), 0.25, np.float32)
+    near[:, 21:] = 0.5
+    found = follow_colors(near, colors)
+    assert (found != near).any()
+    assert np.array_equal(found, follow_colors(near, 255 - colors))
+
+
+@pytest.mark.parametrize("count", [5, 16, 21])
+def test_path_costs_are_those_of_the_definition(count: int) -> None:
+    """Hirschmueller 2008, eq. 13 and 14."""
+    rng = np.random.default_rng(count)
+    cost = rng.integers(WORST, size=(6, 7, count + -count % 16), dtype=np.uint8)
+    image = 12 * rng.random((6, 7), np.float32)
+    expected = np.zeros((6, 7, count), int)
+    for dy, dx in set(itertools.product((-1, 0, 1), repeat=2)) - {(0, 0)}:
+        path = cost[..., :count].astype(int)
+        for y, x in itertools.product(range(6)[:: dy or 1], range(7)[:: dx or 1]):
+            if y - dy in range(6) and x - dx in range(7):
+                before = path[y - dy, x - dx] - path[y - dy, x - dx].min()
+                beside = np.pad(before, 1, constant_values=9999) + STEP_COST
+                jump = int(JUMP_COST * 8 / (8 + abs(image[y, x] - image[y - dy, x - dx])))
+                path[y, x] += np.min([before, beside[:-2], beside[2:]], axis=0).clip(max=jump)
+        expected += path
+    total = np.zeros(cost.shape, np.int16)
+    _aggregate(cost, count, image, total)
+    assert np.array_equal(total[..., :count], expected)
+    assert (total[..., count:] > expected.max()).all()
 
 
 def true_maps(truth: Truth) -> np.ndarray:

@@ -2,6 +2,7 @@
 
 import cv2
 import numpy as np
+import pytest
 
 from stages.keyframe._candidate import CandidateFrame
 from stages.keyframe._growing_selection import SLOW_S, GrowingSelection
@@ -93,7 +94,8 @@ def test_more_than_fit_are_farther_apart() -> None:
     assert np.ptp(np.diff(index[:-1])) <= 1
 
 
-def test_they_are_passed_on_when_some_are_new() -> None:
+def test_they_are_passed_on_when_some_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stages.keyframe._growing_selection.LEAST_MORE", 1 / 32)
     selection = selected()
     frames = walk(np.arange(0, 8, 0.1))
     due = []
