@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import sys
+from contextlib import suppress
 
 from pipeline.native_threads import SETTINGS
 from pipeline.worker_process import prestart
@@ -25,6 +27,7 @@ def main() -> int:
     try:
         if sys.argv[1:2] and sys.argv[1] in READ_FILMS:
             prestart(*DECODE)
+        from pipeline.cli.main import INTERRUPTED
         from pipeline.cli.main import main as run
         from pipeline.worker import keep_freed
     except KeyboardInterrupt:
@@ -32,6 +35,13 @@ def main() -> int:
         return 130
     keep_freed()
     code = run()
+    if code == INTERRUPTED:
+        # Threads may still be inside stages. Python would end them when they return from C++, which
+        # aborts the process.
+        atexit._run_exitfuncs()  # pyright: ignore[reportPrivateUsage]
+        with suppress(OSError):
+            sys.stdout.flush()
+        os._exit(code)
     # Python would search everything for garbage before it exits, which takes up to 0.4 s.
     gc.freeze()
     return code
