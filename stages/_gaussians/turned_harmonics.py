@@ -28,7 +28,7 @@ def turned_harmonics(shN: Array, R: Array) -> Array:
     # that the coefficients are determined by any directions that are many enough.
     directions = _directions(4 * count)
     matrix = np.linalg.lstsq(_harmonics(directions @ R.T, count), _harmonics(directions, count))[0]
-    return np.einsum("ij,njc->nic", matrix.astype(shN.dtype), shN)
+    return matrix.astype(shN.dtype) @ shN
 
 
 def _harmonics(directions: Array, count: int) -> Array:

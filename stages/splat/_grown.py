@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -30,7 +31,7 @@ class Grown:
     Optimizer moments are left out: from large ones, the last training gains 0.7 dB less.
     """
 
-    gaussians: dict[str, Tensor]
+    gaussians: Mapping[str, Tensor]
     """The parameters, see `stages.splat._contract`."""
     index: npt.NDArray[np.int64]
     """Frame of each view of that state, [K]."""

@@ -11,7 +11,7 @@ import numpy.typing as npt
 import torch
 
 from pipeline.contract import Points, Views
-from stages._geometry.transforms import project
+from stages._geometry.transforms import scale_intrinsics
 from stages.splat._initial import initial_gaussians
 from stages.splat._train import Trainer
 from stages.splat._training_views import TrainingView
@@ -36,6 +36,8 @@ def all_points(views: Views, points: Points | None) -> tuple[Array, npt.NDArray[
     xyz, rgb = views.points, views.points_rgb
     if points is not None:
         xyz, rgb = np.concatenate([xyz, points.xyz]), np.concatenate([rgb, points.rgb])
+    if np.isfinite(xyz).all():
+        return xyz, rgb
     finite = np.isfinite(xyz).all(axis=1)
     return xyz[finite], rgb[finite]
 
@@ -62,15 +64,18 @@ def _unexplained(trainer: Trainer, numbers: Array, xyz: Array) -> npt.NDArray[np
     for number in numbers.tolist():
         view = trainer.training_views.get(number, 1)
         missing = _missing(trainer, view, (columns, rows)).ravel()
-        uv, z = project(xyz, view.K.cpu().numpy(), view.viewmat.cpu().numpy())
-        u, v = uv.T * [[columns / view.size[0]], [rows / view.size[1]]]
-        seen = np.flatnonzero((z > 0) & (u >= 0) & (u < columns) & (v >= 0) & (v < rows))
-        cell = np.full(len(xyz), -1)
-        cell[seen] = v[seen].astype(int) * columns + u[seen].astype(int)
-        order = seen[np.argsort(z[seen], kind="stable")]
-        occupied, first = np.unique(cell[order], return_index=True)
-        nearest = np.full(columns * rows, -1)
-        nearest[occupied] = order[first]
+        K = scale_intrinsics(view.K.cpu().numpy(), columns / view.size[0], rows / view.size[1])
+        P = (K @ view.viewmat.cpu().numpy()[:3]).astype(np.float32)
+        u, v, z = P[:, :3] @ xyz.T + P[:, 3:]
+        seen = np.flatnonzero((u >= 0) & (u < columns * z) & (v >= 0) & (v < rows * z))
+        depth = z[seen]
+        at = [(part[seen] / depth).astype(int) for part in (v, u)]
+        cell = np.full(len(xyz), -1, np.int32)
+        cell[seen] = its = np.ravel_multi_index(at, (rows, columns), mode="clip")
+        least, nearest = np.full(columns * rows, np.inf, z.dtype), np.full(columns * rows, -1)
+        np.minimum.at(least, its, depth)
+        front = depth == least[its]
+        nearest[its[front]] = seen[front]
         known = chosen[cell[chosen] >= 0]
         known = known[z[known] < HIDDEN * z[nearest[cell[known]]]]
         missing[cell[known]] = False

@@ -15,6 +15,7 @@ from pipeline.contract import Points, Splats, Stage, Views
 from pipeline.errors import OutputError
 from stages.splat._checkpoint import key_of, read, write
 from stages.splat._contract import RenderBackend
+from stages.splat._frozen import Paged
 from stages.splat._grown import Grown
 from stages.splat._memory import fits
 from stages.splat._options import TrainingOptions
@@ -103,8 +104,11 @@ class Session:
         drawn = {} if before is None else dict(before.drawn)
         drawn |= zip(views.index.tolist(), trainer.training_views.drawn.tolist(), strict=True)
         focal_px = views.intrinsics[0, 0, 0] * 320 / max(views.images.shape[1:3])
+        gaussians = {name: p.detach() for name, p in trainer.gaussians.items()}
         return Grown(
-            gaussians={name: p.detach() for name, p in trainer.gaussians.items()},
+            gaussians=Paged(gaussians, self._stage.context.scratch)
+            if trainer.frozen
+            else gaussians,
             index=views.index,
             T_world_camera=views.T_world_camera,
             reach=trainer.scale / 100 * focal_px,
@@ -125,6 +129,7 @@ class Session:
             )
         while True:
             trainer.run(self._on_step)
+            trainer.thaw()
             quality = self._quality(_some(held_out) if self._views.growing else held_out)
             spent = trainer.budget.elapsed_s >= trainer.budget.seconds
             if not self._options.until_best or quality is None or self._views.growing:

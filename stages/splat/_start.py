@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import numpy as np
+from torch import Tensor
 
 from pipeline.contract import Points, Stage, Views
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import invert, project
 from stages.splat._contract import RenderBackend
+from stages.splat._frozen import LARGE, Paged, active_views, within_sight
 from stages.splat._grown import Grown
 from stages.splat._initial import initial_gaussians, scene_points
 from stages.splat._memory import fits
@@ -33,6 +36,8 @@ FEWEST, MOST = 10_000, 500_000
 
 MOMENT_S = 3.0
 """Training time for each state of a growing place. The next state waits for it."""
+SCALE_POINTS = 5000
+"""Number of points that give the scale of such a state."""
 MEANWHILE = (0.3, 0.95)
 """Part of the schedule for such a state: from full resolution on."""
 RISE = 1.3
@@ -40,6 +45,9 @@ RISE = 1.3
 RISE_FROM = 15
 """Steps on the average view from which the number rises, and after twice as many by the factor.
 Earlier, more Gaussians only make fewer steps: a place trained for 7 s loses 0.8 dB."""
+MOST_ACTIVE, MOST_IN_ALL = 2, 8
+"""Largest number of Gaussians of a large place that are trained at once, and of all with the frozen
+ones, as multiples of the default number. Beyond, the most transparent ones are dropped."""
 
 MOST_REPLACED = 0.35
 """Largest share of the final training's schedule that training in earlier states can replace."""
@@ -70,7 +78,7 @@ def start(
     training_views = TrainingViews(views, options.largest_px, backend.device, drawn)
     most, limit = _most(stage, training_views, backend.free_bytes)
     if views.growing:
-        xyz, rgb = (part[:: len(part) // most + 1] for part in all_points(views, points))
+        xyz, rgb = (part[:: len(part) // SCALE_POINTS + 1] for part in all_points(views, points))
         budget, begun = Budget(None, MOMENT_S, clock, end=MEANWHILE[1]), 0
         # With the same seed, every state would draw the views in the same order.
         seed += 0 if grown is None else grown.steps
@@ -92,7 +100,7 @@ def start(
         warn=stage.warn,
     )
     if views.growing:
-        _grow(trainer, grown, views, points)
+        _grow(trainer, grown, views, points, stage.context.scratch)
     elif grown is not None:
         from_points = trainer.tensors()
         if not fits(lambda: _continue(trainer, grown, views, points)):
@@ -100,12 +108,16 @@ def start(
     return trainer
 
 
-def _grow(trainer: Trainer, grown: Grown | None, views: Views, points: Points | None) -> None:
+def _grow(
+    trainer: Trainer, grown: Grown | None, views: Views, points: Points | None, scratch: Path | None
+) -> None:
     """Begin a moment with the Gaussians so far, and those that new views need."""
     new = np.arange(len(views.index))
     if grown is not None and (carried := grown.carried(views)):
-        trainer.replace(carried)
         new = grown.new_in(views)
+        if len(views.index) > LARGE and trainer.limit > trainer.most:
+            carried = _freeze(trainer, carried, grown, views, scratch)
+        trainer.replace(carried)
     # Without memory for more, the training itself decides how many it can keep.
     fits(lambda: add_unexplained(trainer, new, views, points))
     if trainer.count == 0:
@@ -113,8 +125,29 @@ def _grow(trainer: Trainer, grown: Grown | None, views: Views, points: Points | 
     training_views = trainer.training_views
     steps = float(training_views.drawn[training_views.trained].mean())
     rise = (RISE - 1) * min(max(steps / RISE_FROM - 1, 0.0), 1.0)
-    trainer.most = min(trainer.most, round((1 + rise) * trainer.count))
+    trainer.most = min(trainer.room, round((1 + rise) * trainer.count))
     trainer.begin_at(MEANWHILE[0])
+
+
+def _freeze(
+    trainer: Trainer, gaussians: dict[str, Tensor], grown: Grown, views: Views, scratch: Path | None
+) -> dict[str, Tensor]:
+    """Restrict a moment to some of the views; return the Gaussians that are not frozen."""
+    training_views = trainer.training_views
+    active = active_views(training_views.trained, training_views.drawn, grown.new_in(views))
+    training_views.trained = np.intersect1d(training_views.trained, active)
+    seen = within_sight(gaussians["means"].numpy(), views, active, grown.reach)
+    in_all = min(MOST_IN_ALL * trainer.most, trainer.limit)
+    trainer.room = min(MOST_ACTIVE * trainer.most, in_all)
+
+    def most_opaque(chosen: np.ndarray[Any, Any], count: int) -> dict[str, Tensor]:
+        rows = np.flatnonzero(chosen)
+        if len(rows) > count:
+            rows = np.sort(rows[np.argsort(-gaussians["opacities"].numpy()[rows])[:count]])
+        return {name: tensor[rows] for name, tensor in gaussians.items()}
+
+    trainer.frozen = Paged(most_opaque(~seen, in_all - trainer.room), scratch)
+    return most_opaque(seen, trainer.room)
 
 
 def _continue(trainer: Trainer, grown: Grown, views: Views, points: Points | None) -> None:
@@ -126,10 +159,13 @@ def _continue(trainer: Trainer, grown: Grown, views: Views, points: Points | Non
     compared = trained[:: max(1, len(trained) // COMPARED)]
     from_points, quality = trainer.tensors(), trainer.measure(compared)[0]
     trainer.replace(carried)
+    # With its frozen parts, a large place has more.
+    trainer.room = min(max(trainer.most, trainer.count), trainer.limit)
     add_unexplained(trainer, grown.new_in(views), views, points)
     if trainer.measure(compared)[0] < quality + BETTER_DB:
         trainer.replace_tensors(from_points)
         return
+    trainer.most = trainer.room
     planned = trainer.budget.steps
     share = MOST_REPLACED if planned is None else grown.steps / max(grown.steps + planned, 1)
     trainer.begin_at(min(share, MOST_REPLACED))

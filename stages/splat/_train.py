@@ -98,11 +98,15 @@ class Trainer:
             device=backend.device,
         )
         self.first, self.most, self.limit = len(gaussians["means"]), most, limit
+        self.room = most
+        """Number of Gaussians up to which `add` drops none."""
         self.step, self.refined, self.loss = 0, 0, math.nan
         self.background = torch.zeros(3, device=backend.device)
         torch.manual_seed(seed)
         self._order = np.random.default_rng([seed, 12])
         self._queue: list[int] = []
+        self.frozen: Mapping[str, Tensor] = {}
+        """Gaussians that are neither trained nor rendered until `thaw`."""
 
     def _strategy(self) -> Growth:
         return growth(self.options.strategy, self.gaussians, self.optimizers, self.scale)
@@ -239,12 +243,22 @@ class Trainer:
         """Continue with other Gaussians, which have no optimizer moments yet."""
         self.replace_tensors({"value": dict(gaussians), "exp_avg": {}, "exp_avg_sq": {}})
 
+    def thaw(self) -> None:
+        """Join the frozen Gaussians and the trained ones, after the last step."""
+        if self.frozen:
+            self.replace(
+                {
+                    name: torch.cat([self.frozen[name], trained.detach().cpu()])
+                    for name, trained in self.gaussians.items()
+                }
+            )
+
     def add(self, gaussians: Mapping[str, Tensor]) -> None:
         """Add Gaussians before the first step.
 
-        Where the sum exceeds `most`, they take the place of the most transparent ones.
+        Where the sum exceeds `room`, they take the place of the most transparent ones.
         """
-        room = max(self.most - len(gaussians["means"]), 0)
+        room = max(self.room - len(gaussians["means"]), 0)
         present = {name: parameter.detach() for name, parameter in self.gaussians.items()}
         if self.count > room:
             rows = torch.topk(present["opacities"], room).indices.sort().values

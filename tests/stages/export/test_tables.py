@@ -3,6 +3,7 @@
 import json
 import re
 import resource
+import tracemalloc
 from datetime import datetime
 
 import cv2
@@ -12,6 +13,7 @@ import pytest
 
 from pipeline.errors import UsageError
 from stages.export import frames as frames_export
+from stages.export._event_table import EventTable
 from stages.export._renewal import Renewal
 from stages.export._vtt import chapters
 from tests.support import results
@@ -232,3 +234,17 @@ def test_a_full_disk_is_one_clear_line(model, most_bytes, tmp_path):
         str(caught.value),
     )
     assert list(tmp_path.rglob("*.*")) == []
+
+
+def test_events_take_no_memory():
+    """Those of 10 hours of a camera."""
+    table = EventTable()
+    event = {"label": "pan-left", "kind": "camera", "model": "action/motion"}
+    tracemalloc.start()
+    table.add({"start_s": n * 3.6, "end_s": n * 3.6 + 5, **event} for n in range(10_000, 0, -1))
+    assert sum(1 for _ in table.lines()) == 10_000
+    assert sum(1 for _ in chapters(table.untracked())) == 20_000
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    table.close()
+    assert peak_bytes < 500_000

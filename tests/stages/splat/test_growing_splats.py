@@ -1,8 +1,10 @@
 """Splats of a place that grows: carried along, added where needed, and trained to the end."""
 
+import itertools
 import os
 import time
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -12,9 +14,10 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.contract import Context, Event, Metric, Points, Splats, Views
 from stages.depth._growing_depth import select_views
-from stages.splat import _seeding, _start, cpu
+from stages.splat import _frozen, _seeding, _start, cpu
 from stages.splat._cpu import CpuBackend
 from stages.splat._grown import Grown
+from stages.splat._session import Session
 from stages.splat._training_views import TrainingViews
 from tests.stages.splat.test_training import room, train
 from tests.support import splatted
@@ -116,6 +119,39 @@ def test_splats_are_added_only_where_new_images_show_more(monkeypatch: pytest.Mo
     assert len(new) > 1000
     assert (new[:, 0] > np.median(xyz[:, 0])).mean() > 0.85
     assert len(added(left | True)) < 0.25 * len(new)
+
+
+def test_a_room_far_behind_is_frozen_until_its_turn(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """Three rooms above each other, of 20 views each."""
+    _, views, splats = splatted.room()
+    views = select_views(views, np.arange(60) % len(views.index))
+    poses = views.T_world_camera.copy()
+    poses[:, 1, 3] += 100 * (np.arange(60) // 20)
+    views = replace(views, index=np.arange(60), T_world_camera=poses, growing=True)
+    few = slice(None, None, len(splats.means) // 2000)
+    parts = {f: np.concatenate([getattr(splats, f)[few]] * 3) for f in (*PARTS.values(), "sh")}
+    count = len(parts["means"]) // 3
+    parts["means"][:, 1] += 100 * (np.arange(3 * count) // count)
+    drawn = {frame: (frame % 8 > 0) * (2 if frame < 20 else 1) for frame in range(60)}
+    grown = replace(grown_of(replace(splats, **parts), views, reach=2.5), drawn=drawn)
+    stage = cpu.Model(cpu.Config(degree=0, largest_px=64))
+    stage.open(Context(threads=1, scratch=tmp_path))
+    monkeypatch.setattr(_start, "MOMENT_S", 60)
+    monkeypatch.setattr(_start, "LARGE", 48)
+    first, unchanged = parts["means"][:count], []
+    for _ in range(7):
+        session = Session(stage, stage._backend, views, None, grown, itertools.count().__next__)
+        if not unchanged:
+            assert session.trainer.count <= 2 * count
+        means, grown = session.run().means, session.grown()
+        assert isinstance(grown.gaussians, _frozen.Paged)
+        assert np.array_equal(grown.gaussians["means"].numpy(), means)
+        unchanged.append(np.array_equal(means[means[:, 1] < 50], first))
+    stage.close()
+    assert unchanged[0]
+    assert not unchanged[-1]
 
 
 def test_views_once_held_out_are_never_trained_on() -> None:
