@@ -23,7 +23,8 @@ from stages._geometry.transforms import invert
 __all__ = ["LARGE", "Paged", "active_views", "within_sight"]
 
 LARGE = 160
-"""Number of views above which parts of a place are frozen."""
+"""Number of views above which parts of a place are frozen. Measured on a walk through four rooms,
+held-out PSNR at equal time: with 121 views, freezing costs 1 dB; with 484, it gains."""
 NEWEST, OLD = 16, 8
 """Number of newest views that are trained on, and of successive old ones."""
 MARGIN = 0.1

@@ -45,6 +45,8 @@ RISE = 1.3
 RISE_FROM = 15
 """Steps on the average view from which the number rises, and after twice as many by the factor.
 Earlier, more Gaussians only make fewer steps: a place trained for 7 s loses 0.8 dB."""
+USUAL_VIEWS = 56
+"""Number of views of a growing place above which it has more Gaussians than by default."""
 MOST_ACTIVE, MOST_IN_ALL = 2, 8
 """Largest number of Gaussians of a large place that are trained at once, and of all with the frozen
 ones, as multiples of the default number. Beyond, the most transparent ones are dropped."""
@@ -115,7 +117,9 @@ def _grow(
     new = np.arange(len(views.index))
     if grown is not None and (carried := grown.carried(views)):
         new = grown.new_in(views)
-        if len(views.index) > LARGE and trainer.limit > trainer.most:
+        more = min(max(len(views.index) / USUAL_VIEWS, 1), MOST_ACTIVE)
+        trainer.room = min(round(more * trainer.most), trainer.limit)
+        if len(views.index) > LARGE and trainer.limit > trainer.room:
             carried = _freeze(trainer, carried, grown, views, scratch)
         trainer.replace(carried)
     # Without memory for more, the training itself decides how many it can keep.
@@ -138,7 +142,6 @@ def _freeze(
     training_views.trained = np.intersect1d(training_views.trained, active)
     seen = within_sight(gaussians["means"].numpy(), views, active, grown.reach)
     in_all = min(MOST_IN_ALL * trainer.most, trainer.limit)
-    trainer.room = min(MOST_ACTIVE * trainer.most, in_all)
 
     def most_opaque(chosen: np.ndarray[Any, Any], count: int) -> dict[str, Tensor]:
         rows = np.flatnonzero(chosen)
