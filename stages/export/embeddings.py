@@ -28,9 +28,10 @@ __all__ = ["Config", "Model"]
 
 FILE = "embeddings.parquet"
 LENGTH = struct.Struct("<q")
-GROUP = 1024
+GROUP = 256
 """Number of clips whose rows form a row group. With a group for each clip, every update took memory
-and time for all groups: after an hour of a camera 50 MB and 1.4 CPU s, now 0 MB and 0.3 s."""
+and time for all groups: after an hour of a camera 50 MB and 1.4 CPU s. While a group is written,
+each of its clips takes about 10 kB."""
 
 
 class Config(Options):
@@ -123,7 +124,8 @@ class Model(Stage[Config]):
             with pq.ParquetWriter(path, some[0].schema, compression="zstd") as writer:
                 while some:
                     writer.write_table(pa.Table.from_batches(some))
-                    some = list(islice(batches, GROUP))
+                    some.clear()
+                    some += islice(batches, GROUP)
 
 
 def _batch(embeddings: Embeddings) -> pa.RecordBatch:

@@ -153,6 +153,8 @@ class Model(Stage[Config]):
                     times_ms = [round(zero_ns / 1e6 + row["pts_s"] * 1e3) for row in rows]
                     columns.append(pa.array(times_ms, UTC.type))
                 writer.write_table(pa.table(columns, schema=schema))
+                # Before the next ones are read.
+                rows.clear()
 
     def close(self) -> None:
         """Close the spool."""

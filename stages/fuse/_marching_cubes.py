@@ -18,7 +18,7 @@ from pipeline.contract import Array
 from stages._kernels.compiling import kernel_decorator
 from stages.fuse._volume import BLOCK, COLOR_UNIT, DISTANCE, RED, SURFACE, VIEWS, Blocks, Volume
 
-__all__ = ["Patches", "extract"]
+__all__ = ["BlockSurfaces", "extract"]
 
 kernel = kernel_decorator([Path(__file__).with_name("_volume.py")])
 
@@ -32,7 +32,7 @@ AT_ONCE = 128
 """Number of blocks for whose largest possible surface memory is reserved."""
 
 
-class Patches(NamedTuple):
+class BlockSurfaces(NamedTuple):
     """The surface in some blocks, one block after the other."""
 
     vertices: Array
@@ -45,7 +45,7 @@ class Patches(NamedTuple):
     """Number of vertices and of triangles in each block, int64 [B, 2]."""
 
 
-def extract(volume: Volume, blocks: Blocks, least: float) -> Patches:
+def extract(volume: Volume, blocks: Blocks, least: float) -> BlockSurfaces:
     """Return the surface in some blocks, between voxels that at least so many views have seen."""
     cubes = AT_ONCE * BLOCK**3
     vertices, edges = np.empty((3 * cubes, 9), np.float32), np.empty(3 * cubes, np.uint32)
@@ -57,7 +57,7 @@ def extract(volume: Volume, blocks: Blocks, least: float) -> Patches:
         ends = _march(*grid, around, _cases(), vertices, edges, triangles)
         (v, f), counts = ends[-1], np.diff(ends, axis=0)
         parts.append((vertices[:v].copy(), edges[:v].copy(), triangles[:f].copy(), counts))
-    return Patches(*map(np.concatenate, zip(*parts, strict=True)))
+    return BlockSurfaces(*map(np.concatenate, zip(*parts, strict=True)))
 
 
 @cache

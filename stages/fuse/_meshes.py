@@ -8,7 +8,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from stages._kernels.compiling import kernel_decorator
-from stages.fuse._marching_cubes import Patches, extract
+from stages.fuse._marching_cubes import BlockSurfaces, extract
 from stages.fuse._volume import Blocks, Volume
 
 __all__ = ["GrowingMesh", "Mesh", "in_large_pieces"]
@@ -60,7 +60,7 @@ class GrowingMesh:
         return Mesh(*_select(vertices, triangles, kept))
 
 
-def _replaced(old: Patches, new: Patches, blocks: Blocks) -> Patches:
+def _replaced(old: BlockSurfaces, new: BlockSurfaces, blocks: Blocks) -> BlockSurfaces:
     """Return the surface of all blocks, with a new one in some of them."""
     more = max(blocks.max(initial=-1) + 1 - len(old.counts), 0)
     counts = np.pad(old.counts, ((0, more), (0, 0)))
@@ -73,7 +73,7 @@ def _replaced(old: Patches, new: Patches, blocks: Blocks) -> Patches:
         spans = _spans(*words, width * starts[:, column], width * counts[:, column])
         return spans.view(one.dtype).reshape(-1, *one.shape[1:])
 
-    return Patches(
+    return BlockSurfaces(
         vertices=merged(old.vertices, new.vertices, 0, 9),
         edges=merged(old.edges, new.edges, 0, 1),
         triangles=merged(old.triangles, new.triangles, 1, 3),

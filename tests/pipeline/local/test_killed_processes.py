@@ -84,7 +84,7 @@ def test_a_camera_is_read_on_and_every_frame_accounted_for(
 
 @pytest.mark.slow
 def test_a_place_goes_on_growing(watch: Callable[..., dict[str, Any]]) -> None:
-    """Fusion loses its process while it works on a state of the place."""
+    """Poses lose their process while the surface of a state of the place is made."""
     made = watch(Killer("fuse/tsdf"), *QUICK, *GROWING)
     for step in ("pose", "depth", "fuse"):
         assert (made[step]["state"], made[step]["losses"]) == ("made", [])
