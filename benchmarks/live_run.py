@@ -51,7 +51,7 @@ class Usage:
     """Since the film began."""
     cpu_s: dict[str, float]
     memory_mb: dict[str, float]
-    """Resident memory."""
+    """Resident memory without pages of files, which the system takes back at any time."""
     sum_ms: float
     """CPU time of a sum that is always the same: how fast the machine is now."""
 
@@ -87,7 +87,8 @@ class Processes:
                 with suppress(psutil.Error, OSError):
                     times = process.cpu_times()
                     self._cpu_s[process.pid] = times.user + times.system
-                    memory_mb[process.pid] = process.memory_info().rss / 1e6
+                    memory = process.memory_info()
+                    memory_mb[process.pid] = (memory.rss - memory.shared) / 1e6
                     self._identify(process.pid)
         start = time.thread_time()
         sum(range(300_000))
