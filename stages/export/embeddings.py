@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO, ClassVar, Literal
@@ -18,10 +19,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pydantic import Field
 
-from pipeline.contract import Array, Context, Embeddings, Options, Stage
+from pipeline.contract import Array, Artifact, Context, Embeddings, Options, Stage
 from pipeline.errors import UsageError
-from stages.export._publish import publish
-from stages.export._renewal import Renewal
+from stages.export._background_writer import BackgroundWriter, Write
 from stages.export._scratch import Scratch, Spool
 
 __all__ = ["Config", "Model"]
@@ -53,7 +53,8 @@ class Model(Stage[Config]):
         assert context.folder is not None, "exporters are opened with a run folder"
         self._scratch = Scratch(self)
         self._spool = Spool(self._scratch, "rows", context.folder / FILE)
-        self._renewal = Renewal(self.config.every_s)
+        artifact = Artifact(path=FILE, kind="search features")
+        self._writer = BackgroundWriter(context, artifact, self.config.every_s)
 
     def process(self, embeddings: Embeddings) -> None:
         """Add the rows of a clip."""
@@ -63,8 +64,7 @@ class Model(Stage[Config]):
             stream.write_batch(batch)
         data = sink.getvalue().to_pybytes()
         self._spool.append(LENGTH.pack(len(data)) + data)
-        if self._renewal.due:
-            self._write()
+        self._writer.renew(self._prepare)
 
     def snapshot(self) -> dict[str, Any] | None:
         """Return the length of the table; its rows are in the scratch folder."""
@@ -72,16 +72,18 @@ class Model(Stage[Config]):
 
     def restore(self, state: dict[str, Any]) -> None:
         """Resume from a snapshot."""
+        self._writer.wait()
         self._spool.restore(state["spool"])
 
     def finish(self) -> None:
         """Write the table, if anything was encoded."""
         if self._spool.length:
-            self._write()
+            self._writer.finish(self._prepare())
 
     def close(self) -> None:
         """Close the spool."""
-        if hasattr(self, "_spool"):
+        if hasattr(self, "_writer"):
+            self._writer.close()
             self._spool.close()
             self._scratch.close()
 
@@ -113,19 +115,20 @@ class Model(Stage[Config]):
         except (OSError, pa.ArrowException, KeyError, ValueError, AttributeError) as error:
             raise UsageError(f"{path} is broken: {error}; run it again with --resume") from error
 
-    def _write(self) -> None:
-        with (
-            self._renewal.writing(),
-            publish(self, FILE, "search features") as path,
-            self._spool.reading() as file,
-        ):
-            batches = _batches(file, self._spool.length)
-            some = list(islice(batches, GROUP))
-            with pq.ParquetWriter(path, some[0].schema, compression="zstd") as writer:
-                while some:
-                    writer.write_table(pa.Table.from_batches(some))
-                    some.clear()
-                    some += islice(batches, GROUP)
+    def _prepare(self) -> Write:
+        return partial(_write, self._spool, self._spool.length)
+
+
+def _write(spool: Spool, length: int, path: Path) -> None:
+    """Write the rows in the first `length` bytes of a spool, one row group at a time."""
+    with spool.reading() as file:
+        batches = _batches(file, length)
+        some = list(islice(batches, GROUP))
+        with pq.ParquetWriter(path, some[0].schema, compression="zstd") as writer:
+            while some:
+                writer.write_table(pa.Table.from_batches(some))
+                some.clear()
+                some += islice(batches, GROUP)
 
 
 def _batch(embeddings: Embeddings) -> pa.RecordBatch:

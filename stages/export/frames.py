@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from functools import partial
 from itertools import islice
-from typing import Any, ClassVar, Literal
+from pathlib import Path
+from typing import Any, BinaryIO, ClassVar, Literal
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.json as pj
 import pyarrow.parquet as pq
 from pydantic import Field
 
-from pipeline.contract import Context, Frames, Keyframes, Motion, Options, Stage
+from pipeline.contract import Array, Artifact, Context, Frames, Keyframes, Motion, Options, Stage
 from pipeline.contract.wall_clock import started_at
-from stages.export._publish import publish
-from stages.export._renewal import Renewal
+from stages.export._background_writer import BackgroundWriter, Write
 from stages.export._scratch import Scratch, Spool
 
 __all__ = ["SCHEMA", "Config", "Model"]
 
+FILE = "frames.parquet"
 ROW_GROUP = 4096
 
 PASSING = [
@@ -62,12 +66,13 @@ class Model(Stage[Config]):
         super().open(context)
         assert context.folder is not None, "exporters are opened with a run folder"
         self._scratch = Scratch(self)
-        self._spool = Spool(self._scratch, "rows", context.folder / "frames.parquet")
+        self._spool = Spool(self._scratch, "rows", context.folder / FILE)
         self._newest: dict[str, Any] | None = None
         """Last row, held back until the next clip provides its motion."""
         self._keyframes: set[int] = set()
         self._last_ns = -1
-        self._renewal = Renewal(self.config.every_s)
+        artifact = Artifact(path=FILE, kind="frame table")
+        self._writer = BackgroundWriter(context, artifact, self.config.every_s)
 
     def process(
         self,
@@ -102,8 +107,8 @@ class Model(Stage[Config]):
         if rows:
             *complete, self._newest = rows
             self._put_aside(complete)
-        if self._spool.length and self._renewal.due:
-            self._write()
+        if self._spool.length:
+            self._writer.renew(self._prepare)
 
     def _put_aside(self, rows: list[dict[str, Any]]) -> None:
         lines = (json.dumps(row, ensure_ascii=False) + "\n" for row in rows)
@@ -122,6 +127,7 @@ class Model(Stage[Config]):
 
     def restore(self, state: dict[str, Any]) -> None:
         """Resume from a snapshot."""
+        self._writer.wait()
         self._spool.restore(state["spool"])
         self._newest, self._last_ns = state["newest"], state["last_ns"]
         self._keyframes = set(state["keyframes"].tolist())
@@ -131,36 +137,42 @@ class Model(Stage[Config]):
         if self._newest is not None:
             self._put_aside([self._newest])
             self._newest = None
-        self._write()
+        self._writer.finish(self._prepare())
 
-    def _write(self) -> None:
-        """Join the keyframes and write the table, one row group at a time."""
-        chosen = np.array(sorted(self._keyframes), np.int64)
+    def _prepare(self) -> Write:
         assert self.context.folder is not None, "exporters are opened with a run folder"
+        chosen = np.array(sorted(self._keyframes), np.int64)
         zero_ns = started_at(self.context.folder)
-        schema = SCHEMA if zero_ns is None else SCHEMA.append(UTC)
-        with (
-            self._renewal.writing(),
-            publish(self, "frames.parquet", "frame table") as path,
-            self._spool.reading() as lines,
-            pq.ParquetWriter(path, schema, compression="zstd") as writer,
-        ):
-            while rows := [json.loads(line) for line in islice(lines, ROW_GROUP)]:
-                table = pa.Table.from_pylist(rows, schema=pa.schema(PASSING))
-                keyframe = np.isin(table.column("index").to_numpy(), chosen)
-                columns = [*table.columns, pa.array(keyframe)]
-                if zero_ns is not None:
-                    times_ms = [round(zero_ns / 1e6 + row["pts_s"] * 1e3) for row in rows]
-                    columns.append(pa.array(times_ms, UTC.type))
-                writer.write_table(pa.table(columns, schema=schema))
-                # Before the next ones are read.
-                rows.clear()
+        return partial(_write, self._spool, self._spool.length, chosen, zero_ns)
 
     def close(self) -> None:
         """Close the spool."""
-        if hasattr(self, "_spool"):
+        if hasattr(self, "_writer"):
+            self._writer.close()
             self._spool.close()
             self._scratch.close()
+
+
+def _write(spool: Spool, length: int, chosen: Array, zero_ns: int | None, path: Path) -> None:
+    """Write the rows in the first `length` bytes of a spool, with keyframes and wall-clock time."""
+    schema = SCHEMA if zero_ns is None else SCHEMA.append(UTC)
+    with spool.reading() as file, pq.ParquetWriter(path, schema, compression="zstd") as writer:
+        for table in _row_groups(file, length):
+            keyframe = np.isin(table["index"].to_numpy(), chosen)
+            columns = [*table.columns, pa.array(keyframe)]
+            if zero_ns is not None:
+                times_ms = np.rint(zero_ns / 1e6 + table["pts_s"].to_numpy() * 1e3)
+                columns.append(pa.array(times_ms.astype(np.int64), UTC.type))
+            writer.write_table(pa.table(columns, schema=schema))
+
+
+def _row_groups(file: BinaryIO, length: int) -> Iterator[pa.Table]:
+    """Parse the first `length` bytes of a spool; unlike `json`, Arrow does not hold the GIL."""
+    reading = pj.ReadOptions(use_threads=False)
+    parsing = pj.ParseOptions(explicit_schema=pa.schema(PASSING))
+    while lines := b"".join(islice(file, ROW_GROUP))[:length]:
+        length -= len(lines)
+        yield pj.read_json(pa.BufferReader(lines), reading, parsing)
 
 
 def _median_px(motion: Motion | None) -> list[float | None]:
