@@ -6,7 +6,6 @@ import ctypes
 import errno
 import os
 import shutil
-import tempfile
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -72,16 +71,17 @@ def replacing(path: Path, *, flush: bool = True) -> Generator[Path]:
     """
     with disk_errors(path):
         path.parent.mkdir(parents=True, exist_ok=True)
-        handle, name = tempfile.mkstemp(prefix=".writing-", suffix=path.suffix, dir=path.parent)
-        os.close(handle)
-    temporary = Path(name)
+        temporary = _temporary_beside(path, path.suffix)
+        temporary.touch(exist_ok=False)
+        # Some libraries replace the file with one that only its owner can read.
+        mode = temporary.stat().st_mode
     try:
         with disk_errors(path):
             yield temporary
             if flush:
                 with temporary.open("rb") as file:
                     os.fsync(file.fileno())
-            temporary.chmod(0o666 & ~_umask())
+            temporary.chmod(mode)
             temporary.replace(path)
     finally:
         temporary.unlink(missing_ok=True)
@@ -95,11 +95,11 @@ def replacing_folder(path: Path) -> Generator[Path]:
     """
     with disk_errors(path):
         path.parent.mkdir(parents=True, exist_ok=True)
-        temporary = Path(tempfile.mkdtemp(prefix=".writing-", dir=path.parent))
+        temporary = _temporary_beside(path)
+        temporary.mkdir()
     try:
         with disk_errors(path):
             yield temporary
-            temporary.chmod(0o777 & ~_umask())
             _replace_folder(temporary, path)
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
@@ -127,7 +127,6 @@ def write_text(path: Path, text: str) -> None:
         temporary.write_text(text, encoding="utf-8")
 
 
-def _umask() -> int:
-    mask = os.umask(0)
-    os.umask(mask)
-    return mask
+def _temporary_beside(path: Path, suffix: str = "") -> Path:
+    # `tempfile` ignores the umask, which cannot be read without changing it for all threads.
+    return path.parent / f".writing-{os.urandom(8).hex()}{suffix}"
