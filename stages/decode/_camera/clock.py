@@ -55,6 +55,21 @@ class CameraClock:
         self._last_ns, self._arrived_ns = last_ns, arrived_ns
         self._first_ns = arrived_ns - last_ns
 
+    @property
+    def lead_ns(self) -> int:
+        """How much earlier frames have arrived than the arrival of the first one suggests, ns."""
+        return max(0, -(self._least_delay_ns or 0))
+
+    def backdate(self) -> int:
+        """Count the lead so far as a delay of the first frame, not as a drift to be corrected.
+
+        Returns:
+            When timestamp 0 was, by the clock of the arrival times, ns.
+        """
+        self._first_ns -= self.lead_ns
+        self._least_delay_ns = None
+        return self._first_ns
+
     def place(self, said_ns: int | None, arrived_ns: int) -> int:
         """Return the timestamp of the next frame, ns since the first.
 

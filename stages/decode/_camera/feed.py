@@ -113,6 +113,10 @@ class LiveFeed(ABC, Generic[T]):
         """Start the thread."""
         self._thread.start()
 
+    def date_start(self) -> int | None:
+        """Determine and return `started_ns`; call once, after the first frame has arrived."""
+        return self.started_ns
+
     def stop(self) -> None:
         """Stop accepting frames immediately."""
         self._stop.set()

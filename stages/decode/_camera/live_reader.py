@@ -81,8 +81,8 @@ class LiveReader(ABC, Generic[T]):
         try:
             first = self._pending = self._wait_for_first()
             self._begin(first)
-            if feed.started_ns is not None:
-                self.probe = replace(self.probe, started_at=utc_text(feed.started_ns))
+            if (started_ns := feed.date_start()) is not None:
+                self.probe = replace(self.probe, started_at=utc_text(started_ns))
         except BaseException:
             feed.close()
             raise

@@ -31,6 +31,11 @@ GRACE_S = 0.5
 REFUSED_S = 30.0
 """Shortest backoff after rejected credentials, before jitter, s: cameras lock out repeated
 failures."""
+BURST_LOOK_S, BURST_LOOKS = 0.1, 10
+"""Time between two checks whether the first frames still come faster than real time, s, and the
+largest number of checks."""
+JITTER_NS = 10_000_000
+"""Gain on real time between two checks that does not count as faster, ns."""
 MAX_HUNG_CONNECTIONS = 16
 """Number of hung connections, each holding a thread and its memory, above which reading ends."""
 MAX_REPORTED_BREAKS = 20
@@ -83,6 +88,21 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._clock.resume(round(1e9 * passed.stream_s), time.monotonic_ns() - away_ns)
         self._last_at = time.monotonic() - passed.ago_s
 
+    def date_start(self) -> int:
+        """Wait until frames arrive in real time, and date the first one by them.
+
+        The first frames arrive late and together: FFmpeg holds them for a second to measure the
+        frame rate, and some cameras begin with their last keyframe.
+        """
+        if self.started_ns is None:
+            for _ in range(BURST_LOOKS):
+                lead_ns = self._clock.lead_ns
+                if self._stop.wait(BURST_LOOK_S) or self._clock.lead_ns - lead_ns < JITTER_NS:
+                    break
+            with self._lock:
+                self.started_ns = self._clock.backdate() + time.time_ns() - time.monotonic_ns()
+        return self.started_ns
+
     def close(self) -> None:
         """Stop, and wait up to 2 s for the connection to close."""
         super().close()
@@ -118,7 +138,6 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self.stream = self.stream or connection.stream
         if not self.segments:
             self._first_at = time.monotonic()
-            self.started_ns = time.time_ns()
         else:
             self.reconnects += 1
             away_s = time.monotonic() - self._last_at

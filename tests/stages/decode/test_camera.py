@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import datetime
 from fractions import Fraction
 from itertools import pairwise
 from pathlib import Path
@@ -88,6 +89,26 @@ def test_a_clock_that_drifts_stays_with_that_of_this_machine(speed: float, early
     assert np.abs(steps / (STEP * speed) - 1).max() < 0.011
     # Of ten minutes in, and of the last minute.
     assert max(abs(late[15_000]), *np.abs(late[-1500:])) < 0.25e9
+
+
+def test_first_frames_that_were_held_back_are_no_drift() -> None:
+    clock, zero = CameraClock(STEP), 10**12
+    times = [clock.place(n * STEP, zero + max(n, 30) * STEP) for n in range(35)]
+    assert clock.backdate() == zero
+    times += [clock.place(n * STEP, zero + n * STEP) for n in range(35, 4000)]
+    assert times == [n * STEP for n in range(4000)]
+
+
+def test_a_stream_starts_when_its_first_picture_was_sent(film: Path) -> None:
+    with Loopback(film) as server:
+        reader = connect(server.url())
+        reader.close()
+        assert server.process is not None
+        assert server.process.stdout is not None
+        sent_at = float(server.process.stdout.readline().split()[-1])
+    assert reader.probe.started_at is not None
+    # The parser and the B-frames hold three pictures back; the first one arrives after a second.
+    assert -0.1 < datetime.fromisoformat(reader.probe.started_at).timestamp() - sent_at < 0.5
 
 
 @pytest.mark.parametrize("jump_s", [-3600, 7200])
