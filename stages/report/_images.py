@@ -15,7 +15,7 @@ from av.error import FFmpegError
 
 from stages._pages.markup import data_uri
 
-__all__ = ["jpeg_uri", "nearest", "storyboard", "video_frames", "video_uri"]
+__all__ = ["jpeg_uri", "shown_at", "storyboard", "video_frames", "video_uri"]
 
 SEEK_AFTER_S = 10.0
 """Gap above which frames are reached by seeking, not decoding: previews have few keyframes."""
@@ -56,10 +56,10 @@ def _is_file(folder: Path, name: str) -> bool:
     return (folder / name).is_file()
 
 
-def nearest(pictures: list[TimedImage], time_s: float) -> npt.NDArray[np.uint8] | None:
-    """Return the image shown at this time: the last one that starts by then."""
-    begun = [image for start_s, image in pictures if start_s <= time_s + 1e-3]
-    return begun[-1] if begun else (pictures[0][1] if pictures else None)
+def shown_at(pictures: list[TimedImage], time_s: float) -> TimedImage:
+    """Return the last picture that starts by this time, or else the first one."""
+    begun = [picture for picture in pictures if picture[0] <= time_s + 1e-3]
+    return begun[-1] if begun else pictures[0]
 
 
 def video_frames(path: Path, times_s: list[float], width: int) -> list[TimedImage]:

@@ -10,7 +10,7 @@ import numpy.typing as npt
 from stages._pages.facts import EventRow, Facts, FrameTable
 from stages._pages.formatting import clock, plural, span
 from stages._pages.markup import Markup, scrolling, tag
-from stages.report._images import jpeg_uri, nearest, storyboard, video_frames
+from stages.report._images import jpeg_uri, shown_at, storyboard, video_frames
 from stages.report._places import further_places
 from stages.report._thinning import THIN_SLOTS, thinned
 
@@ -18,6 +18,8 @@ __all__ = ["timeline"]
 
 SLOTS = 10
 SLOT_WIDTH = 216
+NEAR_S = 1.0
+"""Time within which a depth map stands for a slot, however short the slots are."""
 
 TRACKS = {"shot": "Shots", "camera": "Camera", "object": "Objects", "action": "Actions"}
 
@@ -99,8 +101,11 @@ def _strips(facts: Facts) -> list[Markup]:
             continue
         images = []
         for middle in middles:
-            image = nearest(pictures, middle)
-            assert image is not None, "pictures is not empty"
+            taken_s, image = shown_at(pictures, middle)
+            # Only keyframes have depth, and a camera may go on for hours without a new one.
+            if name == "Depth" and abs(middle - taken_s) > max(facts.duration_s / SLOTS, NEAR_S):
+                images.append(tag("span", title=f"No depth at {clock(middle)}"))
+                continue
             alt = f"{name} at {clock(middle)}"
             height, width = image.shape[:2]
             images.append(tag("img", src=jpeg_uri(image, 72), alt=alt, width=width, height=height))

@@ -153,6 +153,14 @@ def test_the_page_needs_nothing_else(run_folder):
     assert "unsafe-eval" not in policy
 
 
+def test_the_timeline_has_no_depth_long_after_the_last_keyframe(run_folder, tmp_path):
+    folder = shutil.copytree(run_folder, tmp_path / "run")
+    results.export("events", folder, [(results.actions((0.2, 60.0, "shot 1", "shot")),)])
+    page = Page(report(folder, manifest()))
+    assert sum(image["alt"].startswith("Depth at") for image in page.all("img")) == 1
+    assert sum(slot.get("title", "").startswith("No depth") for slot in page.all("span")) == 9
+
+
 def test_two_places_are_told_apart(run_folder, tmp_path):
     folder, later_ns = tmp_path / "run", 250_000_000
     shutil.copytree(run_folder, folder)
