@@ -1,6 +1,7 @@
 """The run folder: names, fingerprints, kept messages, the ledger."""
 
 import json
+import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -75,6 +76,21 @@ def test_a_failed_write_leaves_the_old_file_and_no_rest(tmp_path: Path) -> None:
         write_half()
     assert path.read_text() == "old"
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_writing_follows_the_umask_without_changing_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    umask = os.umask
+    monkeypatch.setattr(os, "umask", lambda _: pytest.fail("all threads share the umask"))
+    before = umask(0o027)
+    try:
+        with replacing(tmp_path / "file") as temporary, replacing_folder(tmp_path / "folder"):
+            temporary.chmod(0o600)
+    finally:
+        umask(before)
+    modes = {path.name: path.stat().st_mode & 0o777 for path in tmp_path.iterdir()}
+    assert modes == {"file": 0o640, "folder": 0o750}
 
 
 def test_a_folder_is_replaced_whole(tmp_path: Path) -> None:
