@@ -11,8 +11,6 @@ keyframe: {model: parallax, max_keyframes: 160, max_memory_mb: 300, spacing_s: 0
 pose: {model: odometry, growth: 1, refine: true}
 splat: {model: cpu, steps: 600, seconds: 60}
 export:
-  # Written with every clip that brings some: what is held back would wait for the next event.
-  events: {every_s: 0}
   preview: {}
   flow_video: none
   splat_video: none

@@ -9,8 +9,9 @@ from __future__ import annotations
 import datetime
 import json
 from pathlib import Path
+from typing import Any
 
-__all__ = ["FACTS", "started_at", "utc_text"]
+__all__ = ["FACTS", "is_live", "started_at", "utc_text"]
 
 FACTS = ".reel3d/facts.json"
 """File in the run folder with the properties of the source, written as soon as it is open."""
@@ -27,9 +28,19 @@ def utc_text(time_ns: int) -> str:
 def started_at(folder: Path) -> int | None:
     """Return when stream time 0 of a run was, ns since 1970 in UTC; None unless it is live."""
     try:
-        facts = json.loads((folder / FACTS).read_text(encoding="utf-8"))
-        text = facts["probe"]["started_at"]
-        when = datetime.datetime.fromisoformat(text) - EPOCH
-    except (OSError, ValueError, TypeError, KeyError):
+        when = datetime.datetime.fromisoformat(_of_source(folder, "started_at")) - EPOCH
+    except (ValueError, TypeError):
         return None
     return when // datetime.timedelta(microseconds=1) * 1000
+
+
+def is_live(folder: Path) -> bool:
+    """Return whether the source of a run is a camera, or a file that is played like one."""
+    return _of_source(folder, "kind") == "camera"
+
+
+def _of_source(folder: Path, name: str) -> Any:
+    try:
+        return json.loads((folder / FACTS).read_text(encoding="utf-8"))["probe"][name]
+    except (OSError, ValueError, TypeError, KeyError):
+        return None

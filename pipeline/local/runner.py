@@ -42,6 +42,7 @@ from pipeline.storage import PlannedStage, RunFolder
 from pipeline.telemetry import ProgressListener
 from pipeline.worker import (
     ChildProcess,
+    EventLog,
     Failure,
     StageBug,
     judge_source,
@@ -61,9 +62,6 @@ LESS_URGENT = 10
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
-
-MANY_MESSAGES = 256
-"""Number of messages that are joined into one: single ones take ten times the memory."""
 
 Messages = dict[type, Any]
 """A work item: the messages of one clip, or of the end of the stream, by type."""
@@ -302,7 +300,7 @@ class _StageRunner:
         self._runner = runner
         self._stage: Stage[Any] | None = None
         self._child: ChildProcess | None = None
-        self._actions: list[Actions] = []
+        self._events = EventLog(runner.folder.scratch(planned.name) / "messages.jsonl")
         self._persisted: list[str] = []
         self._started = False
         self._stopped = False
@@ -488,9 +486,9 @@ class _StageRunner:
     def _take(self, item: Messages, made: list[Any]) -> None:
         """Add messages to the item, and save those about the whole stream."""
         planned = self._planned
-        self._actions += [message for message in made if isinstance(message, Actions)]
-        if len(self._actions) >= MANY_MESSAGES:
-            self._actions = [type(self._actions[0]).concat(self._actions)]
+        for message in made:
+            if isinstance(message, Actions):
+                self._events.add(message)
         for kind, message in by_type(made).items():
             item[kind] = message
             growing = self._growing or getattr(message, "growing", False)
@@ -499,8 +497,7 @@ class _StageRunner:
 
     def _finalize(self) -> None:
         planned = self._planned
-        if self._actions and not self._stopped:
-            joined = type(self._actions[0]).concat(self._actions)
+        if not self._stopped and (joined := self._events.joined()) is not None:
             self._persisted.append(self._runner.folder.keep(planned.name, planned.key, joined))
         if self._started and not self._stopped:
             planned.state = "made"

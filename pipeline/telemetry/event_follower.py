@@ -1,22 +1,26 @@
 """Events of live runs as they come, read from the run folders that other processes write.
 
-The exporter replaces `events.jsonl` as a whole whenever there is something new, so that every event
-is read from a complete file, with either runner.
+They are taken from the feed of each run (`pipeline.contract.event_feed`), with either runner.
 """
 
 from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Self
+
+from pipeline.contract.event_feed import FEED
 
 __all__ = ["EventFollower", "Receiver"]
 
 EVERY_S = 0.03
 LAST_WAIT_S = 2.0
 """Longest wait for a blocked receiver if the run was aborted, s."""
+REMEMBERED = 1000
+"""Number of latest events that are recognized if a restarted worker repeats them."""
 
 
 Receiver = Callable[[str], None]
@@ -80,32 +84,40 @@ class EventFollower:
 
 
 class _EventFile:
-    """The file of one run."""
+    """The feed of one run."""
 
     def __init__(self, folder: Path, fields: Mapping[str, str]) -> None:
         self.folder = folder
         self.ended = self.left = False
         self.last: str | None = None
         self._fields = fields
-        self._path = folder / "events.jsonl"
-        self._stamp = (0, 0, 0)
-        self._seen: set[int] = set()
-        """Hashes of the lines that were read; the lines of days would take too much memory."""
+        self._path = folder / FEED
+        self._read_bytes = 0
+        self._latest = deque[int](maxlen=REMEMBERED)
+        """Hashes of the last lines."""
 
-    def news(self) -> list[str]:
-        """Return the events that were added since the last call, in order of time."""
-        if self.left:
-            return []
+    def news(self) -> Iterator[str]:
+        """Yield the events that were added since the last call."""
+        for line in self._new_lines():
+            if hash(line) in self._latest:
+                continue
+            self._latest.append(hash(line))
+            try:
+                event = json.loads(line)
+            except ValueError:
+                # Its writer died; the next one repeats it.
+                continue
+            yield json.dumps({**self._fields, **event})
+
+    def _new_lines(self) -> list[bytes]:
         try:
-            status = self._path.stat()
-            stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
-            if stamp == self._stamp:
+            if self.left or self._path.stat().st_size == self._read_bytes:
                 return []
-            with self._path.open("rb") as lines:
-                new = [line for line in lines if hash(line) not in self._seen]
+            with self._path.open("rb") as file:
+                file.seek(self._read_bytes)
+                *lines, _incomplete = file.read().split(b"\n")
         except OSError:
             # There is no event yet, or a network drive is away: the next call reads all of them.
             return []
-        self._stamp = stamp
-        self._seen.update(map(hash, new))
-        return [json.dumps({**self._fields, **json.loads(line)}) for line in new]
+        self._read_bytes += sum(len(line) + 1 for line in lines)
+        return lines

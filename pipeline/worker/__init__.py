@@ -7,6 +7,7 @@ Read `protocol.py` first, then `stage_host.py`.
 from pipeline.worker.allocator import give_back, keep_freed
 from pipeline.worker.child_process import ChildProcess, StageBug, stop_sources
 from pipeline.worker.clip_metadata import ClipMetadata
+from pipeline.worker.event_log import EventLog
 from pipeline.worker.failure_policy import Verdict, judge_source, judge_stage, no_frames, one_line
 from pipeline.worker.places import process_once, process_places
 from pipeline.worker.protocol import (
@@ -42,6 +43,7 @@ __all__ = [
     "ClipDecoded",
     "ClipMetadata",
     "EndOfStream",
+    "EventLog",
     "Failed",
     "Failure",
     "FinishStream",

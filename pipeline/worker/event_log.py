@@ -3,53 +3,77 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from dataclasses import fields
+from itertools import islice
 from pathlib import Path
 
 import numpy as np
 
+from pipeline.atomic import disk_errors
 from pipeline.contract import Actions, Tracks
+
+__all__ = ["EventLog"]
+
+GROUP = 256
+"""Number of messages that are joined at once: single ones take ten times the memory."""
 
 
 class EventLog:
-    """Events of a stream until its end: in memory, and on disk next to the snapshots."""
+    """The event messages of one stage, a line of JSON each; a camera sends them for days.
 
-    def __init__(self, folder: Path | None) -> None:
-        self._path = folder.with_name(folder.name + ".actions.jsonl") if folder else None
-        self._parts: list[Actions] = []
+    Args:
+        path: The file. What it holds already is replaced, unless `cut` is called first.
+    """
 
-    @property
-    def length(self) -> int:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.length = 0
         """Number of messages."""
-        return len(self._parts)
 
     def add(self, actions: Actions) -> None:
-        """Append a message."""
-        if self._path is not None:
+        """Append a message.
+
+        Raises:
+            OutputError: The disk is full or not writable.
+        """
+        values = {part.name: getattr(actions, part.name) for part in fields(actions)}
+        row = {k: v.tolist() if isinstance(v, np.ndarray) else v for k, v in values.items()}
+        with disk_errors(self._path):
             self._path.parent.mkdir(parents=True, exist_ok=True)
-            if not self._parts:
-                self._path.unlink(missing_ok=True)
-            values = {part.name: getattr(actions, part.name) for part in fields(actions)}
-            row = {k: v.tolist() if isinstance(v, np.ndarray) else v for k, v in values.items()}
-            with self._path.open("a", encoding="utf-8") as file:
+            with self._path.open("a" if self.length else "w", encoding="utf-8") as file:
                 file.write(json.dumps(row) + "\n")
-        self._parts.append(actions)
+        self.length += 1
 
     def cut(self, length: int) -> None:
-        """Read back the first `length` messages; any later ones, left by a crash, are dropped."""
-        assert self._path is not None
-        rows = self._path.read_text(encoding="utf-8").splitlines()[:length]
-        if len(rows) < length:
-            raise ValueError(f"{self._path} holds {len(rows)} of {length} events")
-        for row in map(json.loads, rows):
-            made = Tracks if "track" in row else Actions
-            for name, (dtype, shape) in made.SPEC.items():
-                # The length of an empty array is lost in the file.
-                row[name] = np.array(row[name], dtype).reshape(-1, *map(int, shape.split()[1:]))
-            names = {key: tuple(row.pop(key)) for key in ("label", "kind", "model")}
-            self._parts.append(made(**names, **row))
-        self._path.write_text("".join(row + "\n" for row in rows), encoding="utf-8")
+        """Continue after the first `length` messages; later ones, left by a crash, are dropped.
+
+        Raises:
+            ValueError: The file holds fewer messages, or damaged ones.
+        """
+        with self._path.open("r+b") as file:
+            found = sum(1 for _ in map(_message, islice(file, length)))
+            if found < length:
+                raise ValueError(f"{self._path} holds {found} of {length} events")
+            file.truncate(file.tell())
+        self.length = length
 
     def joined(self) -> Actions | None:
         """Return all messages as one, or None if there are none."""
-        return type(self._parts[0]).concat(self._parts) if self._parts else None
+        groups = list(self._groups()) if self.length else []
+        return type(groups[0]).concat(groups) if groups else None
+
+    def _groups(self) -> Iterator[Actions]:
+        with self._path.open("rb") as file:
+            while messages := [_message(line) for line in islice(file, GROUP)]:
+                yield type(messages[0]).concat(messages)
+
+
+def _message(line: bytes) -> Actions:
+    row = json.loads(line)
+    kind = Tracks if "track" in row else Actions
+    for name, (dtype, shape) in kind.SPEC.items():
+        # The length of an empty array is lost in the file.
+        row[name] = np.array(row[name], dtype).reshape(-1, *map(int, shape.split()[1:]))
+    names = {key: tuple(row.pop(key)) for key in ("label", "kind", "model")}
+    return kind(**names, **row)

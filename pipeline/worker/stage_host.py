@@ -288,6 +288,7 @@ class StageHost:
         """Collect events until the end of the stream."""
         for message in messages:
             if isinstance(message, Actions):
+                self._folder(request)  # Raises a clear error if this machine cannot access it.
                 self._event_log(request.stage).add(message)
 
     def _persist(
@@ -310,8 +311,8 @@ class StageHost:
 
     def _event_log(self, name: str) -> EventLog:
         if name not in self._event_logs:
-            snapshots = self._snapshots.get(name)
-            self._event_logs[name] = EventLog(snapshots.folder if snapshots else None)
+            folder = self._snapshots[name].folder
+            self._event_logs[name] = EventLog(folder.with_name(folder.name + ".actions.jsonl"))
         return self._event_logs[name]
 
     def _save(self, request: ProcessItem) -> bool:

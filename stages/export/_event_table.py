@@ -13,7 +13,7 @@ from typing import Any
 
 from pipeline.atomic import disk_errors
 
-__all__ = ["Event", "EventTable"]
+__all__ = ["Event", "EventTable", "line_of"]
 
 KINDS = ("shot", "camera", "object", "action")
 UNTRACKED = -1
@@ -66,10 +66,15 @@ class EventTable:
         self._database.close()
 
 
+def line_of(event: Event) -> str:
+    """Return the line of an event in `events.jsonl`."""
+    return json.dumps(event, ensure_ascii=False, allow_nan=False) + "\n"
+
+
 def _row(event: Event) -> tuple[Any, ...]:
     kind, track = event["kind"], event.get("track", UNTRACKED)
     rank = KINDS.index(kind) if kind in KINDS else len(KINDS)
-    line = json.dumps(event, ensure_ascii=False, allow_nan=False) + "\n"
+    line = line_of(event)
     return event["start_s"], event["end_s"], rank, event["label"], track, kind, event["model"], line
 
 

@@ -14,10 +14,13 @@ __all__ = ["publish", "publish_folder"]
 
 
 @contextmanager
-def publish(stage: Stage[Any], path: str, kind: str) -> Iterator[Path]:
-    """Yield a temporary file that is moved to `path` in the run folder and listed as `kind`."""
+def publish(stage: Stage[Any], path: str, kind: str, *, flush: bool = True) -> Iterator[Path]:
+    """Yield a temporary file that is moved to `path` in the run folder and listed as `kind`.
+
+    For `flush`, see `replacing`.
+    """
     assert stage.context.folder is not None, "exporters are opened with a run folder"
-    with replacing(stage.context.folder / path) as temporary:
+    with replacing(stage.context.folder / path, flush=flush) as temporary:
         yield temporary
     stage.context.report(Artifact(path=path, kind=kind))
 

@@ -29,8 +29,13 @@ class Renewal:
     @property
     def due(self) -> bool:
         """Whether the file may be written again."""
+        return not self.remaining_s
+
+    @property
+    def remaining_s(self) -> float:
+        """Time until the file may be written again, s."""
         pause_s = max(self._every_s, WRITING_PAUSE * self._write_s)
-        return time.monotonic() - self._written_at >= pause_s
+        return max(0.0, self._written_at + pause_s - time.monotonic())
 
     @contextmanager
     def writing(self) -> Generator[None]:

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
 
 from pipeline.contract import Actions, Context, Options, Stage, Tracks
-from pipeline.contract.wall_clock import started_at, utc_text
-from stages.export._event_table import Event, EventTable
-from stages.export._publish import publish
-from stages.export._renewal import Renewal
+from pipeline.contract.event_feed import append_to_feed
+from pipeline.contract.wall_clock import is_live, started_at, utc_text
+from stages.export._event_files import CHAPTERS, EVENTS, EventFiles
+from stages.export._event_table import Event, line_of
 from stages.export._scratch import Scratch, Spool
-from stages.export._vtt import chapters
 
 __all__ = ["Config", "Model"]
 
@@ -33,14 +32,15 @@ class Config(Options):
         ge=0,
         le=3600,
         description="shortest time between two renewals of the files, s; longer where there are "
-        "many events; 0: with every clip",
+        "many events",
     )
 
 
 class Model(Stage[Config]):
     """Keeps both files complete and sorted by time while the stream runs.
 
-    Events of a live source also have their wall-clock time, by which cameras can be compared.
+    Events of a live source also have their wall-clock time, by which cameras can be compared,
+    and are passed on at once through the feed of the run.
     """
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
@@ -49,10 +49,9 @@ class Model(Stage[Config]):
         """Start without events."""
         super().open(context)
         assert context.folder is not None, "exporters are opened with a run folder"
-        self._events = EventTable()
         self._scratch = Scratch(self)
-        self._spool = Spool(self._scratch, "events", context.folder / "events.jsonl")
-        self._renewal = Renewal(self.config.every_s, at_once=True)
+        self._spool = Spool(self._scratch, "events", context.folder / EVENTS.path)
+        self._files = EventFiles(context.folder, self.config.every_s)
         self._folder = context.folder
         self._started_ns: int | None = None
         """When stream time 0 of a live source was, ns since 1970."""
@@ -62,14 +61,14 @@ class Model(Stage[Config]):
         rows = [row for message in (actions, tracks) if message for row in _rows(message)]
         if self._scratch.lasts:
             self._spool.append("".join(json.dumps(row) + "\n" for row in rows).encode())
-        self._take(rows)
-        # Both files are rewritten completely: for a long video that takes longer, so it is rarer.
-        if not self.config.every_s or self._renewal.due:
-            self._write()
+        events = list(self._events(rows))
+        if is_live(self._folder):
+            append_to_feed(self._folder, map(line_of, events))
+        self._files.add(events)
 
-    def _take(self, rows: Iterable[Row]) -> None:
+    def _events(self, rows: Iterable[Row]) -> Iterator[Event]:
         self._started_ns = self._started_ns or started_at(self._folder)
-        self._events.add(map(self._event, rows))
+        return map(self._event, rows)
 
     def _event(self, row: Row) -> Event:
         start_ns, end_ns, kind, label, model, score, *thing = row
@@ -98,28 +97,22 @@ class Model(Stage[Config]):
         """Resume from a snapshot."""
         self._spool.restore(state["spool"])
         with self._spool.reading() as file:
-            self._take(json.loads(line) for line in file)
+            self._files.restore(self._events(json.loads(line) for line in file))
+        # The earlier worker may have died before it wrote them.
+        self._files.add([])
 
     def close(self) -> None:
         """Close the spool."""
-        if hasattr(self, "_spool"):
-            self._events.close()
+        if hasattr(self, "_files"):
+            self._files.close()
             self._spool.close()
             self._scratch.close()
 
     def finish(self) -> None:
         """Write the final state; without events both files are written without entries."""
-        self._write()
-
-    def _write(self) -> None:
-        with self._renewal.writing():
-            self._publish("events.jsonl", "events", self._events.lines())
-            # Objects that appear and disappear side by side are not useful chapters.
-            self._publish("actions.vtt", "chapters", chapters(self._events.untracked()))
-
-    def _publish(self, name: str, kind: str, texts: Iterable[str]) -> None:
-        with publish(self, name, kind) as path, path.open("w", encoding="utf-8") as file:
-            file.writelines(texts)
+        self._files.finish()
+        self.context.report(EVENTS)
+        self.context.report(CHAPTERS)
 
 
 def _rows(message: Actions | Tracks) -> list[Row]:

@@ -50,7 +50,8 @@ class Model(Stage[Config]):
         image.flags.writeable = False
         self._picture, self._pts_ns = image, int(frames.pts_ns[-1])
         if time.monotonic() - self._written_at >= self.config.every_s:
-            self._write()
+            # The next clip would wait for the disk, which may be busy with a cloud or splats.
+            self._write(flush=False)
 
     def snapshot(self) -> dict[str, Any]:
         """Return the picture and its time."""
@@ -63,11 +64,11 @@ class Model(Stage[Config]):
     def finish(self) -> None:
         """Write the last picture; without frames, nothing."""
         if self._picture is not None:
-            self._write()
+            self._write(flush=True)
 
-    def _write(self) -> None:
+    def _write(self, *, flush: bool) -> None:
         comment = f"{self._pts_ns / 1e9:.1f} s"
-        with publish(self, "preview.jpg", "newest picture") as path:
+        with publish(self, "preview.jpg", "newest picture", flush=flush) as path:
             picture = Image.fromarray(np.ascontiguousarray(self._picture))
             picture.save(path, "JPEG", quality=self.config.quality, comment=comment)
         self._written_at = time.monotonic()

@@ -14,6 +14,7 @@ import numpy as np
 import viser
 from PIL import Image
 
+from pipeline.contract.event_feed import FEED
 from pipeline.contract.places import PLACES
 from stages.view._changes import Changes
 from stages.view._run_moments import VIDEOS, RunMoments, ShownMoment
@@ -31,7 +32,7 @@ WORTH_TELLING = 0.01
 """Share of dropped frames from which on it is shown."""
 
 EVENT_BYTES = 1 << 15
-"""Read from the end of the file, which is ordered by time: about 200 events."""
+"""Read from the end of the file, where the latest are: about 200 events."""
 EVENTS_SHOWN = 50
 
 LARGEST = "0 (largest)"
@@ -110,8 +111,11 @@ class RunPanel:
             self._show_layers()
         if self._changes.of(PREVIEW):
             self._show_picture()
-        if self._changes.of(EVENTS):
-            self._events.content = _event_list(self._folder / EVENTS)
+        # While a camera runs, the sorted file lags behind its feed.
+        fed = (self._folder / FEED).exists() and not (self._folder / MANIFEST).exists()
+        events = FEED if fed else EVENTS
+        if self._changes.of(events):
+            self._events.content = _event_list(self._folder / events)
         if self._changes.of(METRICS):
             self._metrics = _metrics(self._folder / METRICS)
         lines = [
@@ -259,7 +263,7 @@ def _event_list(path: Path) -> str:
     except OSError:
         return ""
     rows = []
-    for line in reversed(lines):
+    for line in reversed(dict.fromkeys(lines)):
         try:
             event = json.loads(line)
             span = f"{_clock(event['start_s'])}–{_clock(event['end_s'])}"

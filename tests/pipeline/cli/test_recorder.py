@@ -15,6 +15,7 @@ import pytest
 from pipeline.cli import recorder as module
 from pipeline.cli.part_process import PartProcess
 from pipeline.cli.recorder import PartSchedule, Recorder
+from pipeline.contract.event_feed import FEED, append_to_feed
 from pipeline.contract.wall_clock import utc_text
 from pipeline.errors import DiskFull, SourceError, UsageError
 from pipeline.storage import Limit, Recording
@@ -287,7 +288,8 @@ def test_output_that_stalls_holds_up_nothing(stage, monkeypatch: pytest.MonkeyPa
             time.sleep(0.01)
         (part,) = Part.made
         text = json.dumps({"label": "pan", "start_utc": utc_text(5)}) + "\n"
-        (part.folder / "events.jsonl").write_text(text)
+        (part.folder / FEED).parent.mkdir(exist_ok=True)
+        append_to_feed(part.folder, [text])
         part.started_ns = 1
         while not got:
             time.sleep(0.01)

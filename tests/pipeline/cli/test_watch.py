@@ -390,7 +390,7 @@ def test_events_do_not_wait_for_the_masks_of_their_clip(
 ) -> None:
     """The segmenter waits until they are written."""
     words = ("flow.model=scripted", "action.model=scripted", "segment.model=patient")
-    words = (*words, "sample.clip_s=0.4", "export.events.every_s=0", "report.model=none")
+    words = (*words, "sample.clip_s=0.4", "report.model=none")
     done = here("watch", film, "--as-live", "--out", "out", *UNDERSTAND, *words, models=MISBEHAVING)
     assert done.returncode == 0, done.stderr
     segment = next(made for made in clips_in(tmp_path / "out") if made["step"] == "segment")

@@ -3,19 +3,19 @@
 import json
 import threading
 import time
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from pipeline.atomic import write_text
+from pipeline.contract.event_feed import FEED, append_to_feed
 from pipeline.telemetry import EventFollower
 
 
 def write(folder: Path, *labels: str) -> None:
-    folder.mkdir(exist_ok=True)
-    text = "".join(json.dumps({"label": label}) + "\n" for label in labels)
-    write_text(folder / "events.jsonl", text)
+    (folder / FEED).parent.mkdir(parents=True, exist_ok=True)
+    append_to_feed(folder, (json.dumps({"label": label}) + "\n" for label in labels))
 
 
 def test_each_event_comes_once_and_soon(tmp_path: Path) -> None:
@@ -34,6 +34,31 @@ def test_each_event_comes_once_and_soon(tmp_path: Path) -> None:
         write(tmp_path / "b", "pan")
     assert sorted(got) == [("a", "café"), ("a", "pan"), ("a", "zoom"), ("b", "pan")]
     assert got[0] == ("a", "pan")
+
+
+def test_a_line_counts_once_it_is_complete(tmp_path: Path) -> None:
+    write(tmp_path, "pan")
+    got: list[str] = []
+    with EventFollower({"a": tmp_path}, got.append):
+        # The last one is that of a writer that dies; the next writer repeats it.
+        for part in (b'{"label": "zo', b'om"}\n', b'{"label": "ti'):
+            with (tmp_path / FEED).open("ab") as file:
+                file.write(part)
+            time.sleep(0.1)
+        write(tmp_path, "zoom", "tilt")
+    assert [json.loads(line)["label"] for line in got] == ["pan", "zoom", "tilt"]
+
+
+def test_delivered_events_take_no_memory(tmp_path: Path) -> None:
+    delivered = threading.Semaphore(0)
+    with EventFollower({"a": tmp_path}, lambda _: delivered.release()):
+        tracemalloc.start()
+        write(tmp_path, *map(str, range(10_000)))
+        assert all(delivered.acquire(timeout=30) for _ in range(10_000))
+        time.sleep(0.2)
+        held_bytes, _ = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+    assert held_bytes < 150_000
 
 
 def test_a_receiver_that_blocks_does_not_hold_up_an_aborted_run(tmp_path: Path) -> None:

@@ -1,8 +1,12 @@
 """frames.parquet, events.jsonl, actions.vtt, storyboard: what stands in them, row by row."""
 
+import errno
 import json
+import os
 import re
 import resource
+import threading
+import time
 import tracemalloc
 from datetime import datetime
 
@@ -11,6 +15,8 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
+from pipeline.contract.event_feed import FEED
+from pipeline.contract.wall_clock import FACTS
 from pipeline.errors import UsageError
 from stages.export import frames as frames_export
 from stages.export._event_table import EventTable
@@ -101,12 +107,59 @@ def test_events_are_ordered_and_counted_once(tmp_path):
     }
 
 
-def test_events_are_whole_while_they_still_come(tmp_path):
-    stage, _ = results.opened("export", "events", tmp_path, every_s=0)
-    for n in range(3):
+def until(holds) -> None:
+    given_up = time.monotonic() + 20
+    while not holds():
+        assert time.monotonic() < given_up
+        time.sleep(0.005)
+
+
+def count_in(path, text: str) -> int:
+    return path.read_text().count(text) if path.exists() else 0
+
+
+def as_camera(folder) -> None:
+    (folder / ".reel3d").mkdir()
+    (folder / FACTS).write_text(json.dumps({"probe": {"kind": "camera"}}))
+
+
+def test_the_files_of_events_catch_up_without_a_further_event(tmp_path):
+    stage, _ = results.opened("export", "events", tmp_path, every_s=0.2)
+    for n in range(1, 4):
         stage.process(actions=results.actions((n, n + 1, "pan-left", "camera")))
-        assert len((tmp_path / "events.jsonl").read_text().splitlines()) == n + 1
-        assert (tmp_path / "actions.vtt").read_text().count("-->") == n + 1
+        until(lambda n=n: count_in(tmp_path / "actions.vtt", "-->") == n)
+        assert count_in(tmp_path / "events.jsonl", "\n") == n
+    stage.close()
+    assert not (tmp_path / FEED).exists(), "a file has no feed"
+
+
+def test_events_of_a_camera_do_not_wait_for_a_busy_disk(tmp_path, monkeypatch):
+    as_camera(tmp_path)
+    free = threading.Event()
+    monkeypatch.setattr(os, "fsync", lambda _: free.wait(10))
+    stage, _ = results.opened("export", "events", tmp_path, every_s=0)
+    for n in (2, 0, 1):
+        stage.process(actions=results.actions((n, n + 1, "pan-left", "camera")))
+    fed = (tmp_path / FEED).read_text().splitlines()
+    assert not (tmp_path / "events.jsonl").exists()
+    free.set()
+    stage.finish()
+    stage.close()
+    assert (tmp_path / "events.jsonl").read_text().splitlines() == [fed[1], fed[2], fed[0]]
+
+
+def test_a_failed_renewal_of_events_is_reported_with_the_next_ones(tmp_path, monkeypatch):
+    def full(_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    def go_on():
+        stage.process(actions=results.actions((0, 1, "pan-left", "camera")))
+
+    monkeypatch.setattr(os, "fsync", full)
+    stage, _ = results.opened("export", "events", tmp_path)
+    with pytest.raises(UsageError, match=r"events\.jsonl: no space is left"):
+        until(go_on)
+    stage.close()
 
 
 def test_live_sources_have_wall_clock_time(tmp_path):
@@ -195,7 +248,7 @@ def test_the_storyboard_tells_where_each_picture_is(tmp_path):
 def test_a_stream_that_breaks_off_leaves_nothing(model, tmp_path):
     stage, heard = results.opened("export", model, tmp_path)
     if model == "events":
-        stage._renewal = Renewal(every_s=3600)
+        stage._files._renewal = Renewal(every_s=3600)
         stage.process(actions=results.actions((0, 1, "pan-left", "camera")))
     else:
         frames, motion = results.clips()[0]

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import copy
+import gc
 import json
+import tracemalloc
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -334,6 +337,27 @@ def test_tracks_are_kept_whole(tmp_path: Path) -> None:
     events.add(results.actions((0, 1, "pan-left", "camera")))
     events.cut(1)
     assert type(events.joined()) is Actions
+
+
+def test_the_events_of_a_stream_wait_on_disk(tmp_path: Path) -> None:
+    messages = [results.tracks((n % 7, n + 8, f"dog {n}", n + 1)) for n in range(600)]
+    log = EventLog(tmp_path / "log")
+    for message in messages[:500]:
+        log.add(message)
+    log = EventLog(tmp_path / "log")
+    tracemalloc.start()
+    log.cut(400)
+    for message in messages[400:]:
+        log.add(copy.deepcopy(message))
+    gc.collect()
+    held_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert held_bytes < 100_000
+    joined, expected = log.joined(), Tracks.concat(messages)
+    assert joined is not None
+    assert joined.label == expected.label
+    for name in Tracks.SPEC:
+        np.testing.assert_array_equal(getattr(joined, name), getattr(expected, name))
 
 
 def test_masks_check_themselves() -> None:

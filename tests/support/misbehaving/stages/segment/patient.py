@@ -6,6 +6,7 @@ import time
 import numpy as np
 
 from pipeline.contract import Frames, Masks, Options, Stage
+from pipeline.contract.event_feed import FEED
 from pipeline.errors import PartNotMade
 
 
@@ -34,7 +35,7 @@ class Model(Stage[Config]):
 
     def _wait_until(self, end_s: float) -> None:
         assert self.context.folder is not None
-        path = self.context.folder / "events.jsonl"
+        path = self.context.folder / FEED
         given_up = time.monotonic() + self.config.seconds
         while time.monotonic() < given_up:
             lines = path.read_text().splitlines() if path.exists() else []
