@@ -5,22 +5,24 @@
 Rendered keyframes at 320x180, 11 to 14 in each of two shots. Two rooms are two places, though both
 hold the same checkered cube or the same poster, filmed from nearby. Two parts of a walk around one
 room are one place, with 41 degrees between them that were not filmed. Results are appended to FILE;
-cases that it holds are not repeated.
+cases that it holds are not repeated. Each case is also given to `pose/odometry` as by a camera,
+whose places are counted before the last refinement.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 
 from benchmarks.continued import measured, options
-from pipeline.contract import Array, Context, Event, Keyframes, Loss
+from pipeline.contract import Array, Context, Event, Keyframes, Loss, Views
 from pipeline.errors import PartNotMade
-from stages.pose import colmap
+from stages.pose import colmap, odometry
+from stages.pose._places import select
 from tests.support.scenes import arc, trajectory_error
 from tests.support.scenes.shared_things import HALF_M, film_with
 
@@ -47,6 +49,8 @@ class Result:
     kind: str
     rooms: int
     places: int
+    live_places: int
+    """Number of places while they grow."""
     posed: float
     """Share of the keyframes."""
     error_percent: float
@@ -133,6 +137,7 @@ def result_of(case: Case) -> Result:
         kind=case.kind,
         rooms=len(case.rooms),
         places=len(places),
+        live_places=live_places(keyframes),
         posed=sum(len(place.index) for place in places) / count,
         error_percent=max(errors, default=float("nan")),
         lost="; ".join(f"{e.what}: {e.why}" for e in events if isinstance(e, Loss)),
@@ -140,10 +145,24 @@ def result_of(case: Case) -> Result:
     )
 
 
+def live_places(keyframes: Keyframes) -> int:
+    """Return the number of places that a camera's keyframes are in before it stops."""
+    stage = odometry.Model(odometry.Config(growth=1))
+    stage.open(Context())
+    rows = np.arange(len(keyframes.index))
+    places: list[set[int]] = []
+    for last in rows:
+        views = stage.process(replace(select(keyframes, rows <= last), growing=True))
+        if isinstance(views, Views):
+            posed = set(views.index.tolist())
+            places = [*(place for place in places if not place & posed), posed]
+    return len(places)
+
+
 def table(results: list[Result]) -> Iterator[str]:
     """Yield the rows of the table, one a kind."""
-    yield "| kind | films | right | too many places | too few | error, % of path | CPU s |"
-    yield "|---|---|---|---|---|---|---|"
+    yield "| kind | films | right | too many | too few | error, % of path | CPU s | right, live |"
+    yield "|---|---|---|---|---|---|---|---|"
     for kind in sorted({result.kind for result in results}):
         some = [result for result in results if result.kind == kind]
         right = [result for result in some if result.right]
@@ -152,7 +171,8 @@ def table(results: list[Result]) -> Iterator[str]:
             f"| {kind} | {len(some)} | {len(right)} "
             f"| {sum(r.places > r.rooms for r in some)} | {sum(r.places < r.rooms for r in some)} "
             f"| {np.median(errors):.3f}, at most {max(errors):.3f} "
-            f"| {np.mean([r.cpu_s for r in some]):.1f} |"
+            f"| {np.mean([r.cpu_s for r in some]):.1f} "
+            f"| {sum(r.live_places == r.rooms for r in some)} |"
         )
 
 

@@ -47,7 +47,7 @@ from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._places import select
 from stages.pose._refinement import SmoothedImages, refine_observations
-from stages.pose._same_place import show_one_place
+from stages.pose._same_place import show_one_place, shows_another_place
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -345,6 +345,9 @@ class GrowingModels:
         for count, place in sorted(found, key=lambda one: -one[0]):
             if not count:
                 return False
+            goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
+            if not goes_on and not self._returns_to(place, keyframes, pairs, row):
+                continue
             mapper = self._mapper(place, keyframes, pairs)
             young = self._exact and place.model.num_reg_images() + 1 < YOUNG
             if not mapper.register(row + 1, adjust=not young):
@@ -368,6 +371,14 @@ class GrowingModels:
             self._lenses.update(place.model)
             return True
         return False
+
+    def _returns_to(self, place: _Place, keyframes: Keyframes, pairs: list[Pair], row: int) -> bool:
+        """Return whether a keyframe after a cut or a loss shows a place, not just a thing in it."""
+        model = copy(place.model)
+        mapper = self._mapper(_Place(model, 0), keyframes, pairs)
+        posed = mapper.locate(row + 1)
+        mapper.close()
+        return posed and not shows_another_place(model, keyframes, row)
 
     def _partners(self, row: int) -> list[int]:
         """Return the earlier keyframes that match one."""

@@ -197,13 +197,17 @@ class Mapper:
         self._mapper = pycolmap.IncrementalMapper(cache)
         self._mapper.begin_reconstruction(model)
 
+    def locate(self, image_id: int) -> bool:
+        """Add the pose of an image, without new points; return whether that was possible."""
+        return self._mapper.register_next_image(self._mapping, image_id)
+
     def register(self, image_id: int, *, adjust: bool = True) -> bool:
         """Add an image; return whether that was possible.
 
         With `adjust`, its surroundings are refined; otherwise the caller refines the whole model.
         """
         mapper, options = self._mapper, self._options
-        if not mapper.register_next_image(self._mapping, image_id):
+        if not self.locate(image_id):
             return False
         mapper.triangulate_image(self._triangulation, image_id)
         if adjust:

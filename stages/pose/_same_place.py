@@ -18,7 +18,7 @@ from stages.pose._posed_images import PosedImages
 
 pycolmap = later("pycolmap")
 
-__all__ = ["keep_one_place", "places_of", "show_one_place"]
+__all__ = ["keep_one_place", "places_of", "show_one_place", "shows_another_place"]
 
 LINKED = 0.45
 """Share of common points from which neighboring views of a shot belong together without a test.
@@ -54,6 +54,17 @@ def show_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes, second:
     return len(found) >= LEAST_CELLS and bool(found.mean() >= FOUND)
 
 
+def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:
+    """Return whether the image of a keyframe with a pose lacks what the others predict for it.
+
+    Measured share that is found: 0.56 to 1 in real videos of one place, and less than `FOUND` in 2
+    of 16 photos taken far apart; 0 to 0.35 in rendered rooms that hold the same thing.
+    """
+    posed = PosedImages.of(model, keyframes)
+    found = posed.found_around(posed.keyframe != row, posed.keyframe == row)
+    return _contradicts(found)
+
+
 def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Array]:
     """Return the keyframes of each place that a model holds, int64 [N], the largest first.
 
@@ -71,8 +82,7 @@ def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Arra
         a, b = np.unravel_index(np.argmax(links), links.shape)
         if not links[a, b]:
             break
-        found = _found(posed, member[a], member[b])
-        if len(found) >= LEAST_CELLS and found.mean() < FOUND:
+        if _contradicts(_found(posed, member[a], member[b])):
             apart[a, b] = True
         else:
             group[member[b]] = a
@@ -88,6 +98,10 @@ def _unbroken(common: Array, shot: Array) -> Array:
     own = np.diag(common)
     linked = np.diag(common, 1) >= LINKED * np.minimum(own[:-1], own[1:])
     return np.concatenate([[0], np.cumsum(~linked | (np.diff(shot) != 0))])
+
+
+def _contradicts(found: Array) -> bool:
+    return len(found) >= LEAST_CELLS and bool(found.mean() < FOUND)
 
 
 def _found(posed: PosedImages, one: Array, other: Array) -> Array:

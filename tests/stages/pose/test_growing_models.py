@@ -1,6 +1,7 @@
 """Models that grow by single keyframes, which may be thinned, interrupted and joined."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -13,10 +14,11 @@ from stages.pose import colmap
 from stages.pose._growing_models import GrowingModels
 from stages.pose._places import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
-from tests.support.scenes import Truth, loop, trajectory_error
+from tests.support.scenes import Truth, arc, loop, trajectory_error
 from tests.support.scenes.misleading import Scene
 from tests.support.scenes.rooms_in_a_row import rooms_in_a_row, walk
 from tests.support.scenes.shading import shade
+from tests.support.scenes.shared_things import HALF_M, film_with
 from tests.support.scenes.staged import Staged
 
 VIEWS = 36
@@ -106,6 +108,20 @@ def test_places_are_joined_when_the_camera_returns(film: Truth) -> None:
     found = poses(models)
     assert len(found) == end
     assert trajectory_error(found, film.T_world_camera[shown[:end]]).percent < 0.5
+
+
+@pytest.mark.parametrize("thing", HALF_M)
+def test_a_room_with_the_same_thing_is_another_place(thing: str) -> None:
+    films = [arc(seed, views=8, sweep_rad=0.7, width=320, height=180) for seed in (2, 3)]
+    images = np.concatenate([film_with(film, thing, 0, away_m=1.2) for film in films])
+    both = replace(keyframes_with(images), shot=np.repeat(np.arange(2, dtype=np.int32), 8))
+    found = [sorted(model.reg_image_ids()) for model in grown(both).all]
+    assert found == [list(range(1, 9)), list(range(9, 17))]
+
+
+def test_the_first_keyframe_after_a_cut_continues_its_place(keyframes: Keyframes) -> None:
+    cut = replace(some_of(keyframes, range(9)), shot=(np.arange(9) == 8).astype(np.int32))
+    assert len(poses(grown(cut))) == 9
 
 
 @pytest.fixture(scope="module")
