@@ -20,7 +20,8 @@ live, and its run folder is read as it changes. A row a film:
 - the CPU time of a sum that is always the same: delays are those of a machine of this speed.
 
 `loop` plays one film to and fro, and prints the memory of each process, its slope in the second
-half (bar: 1 MB an hour in all), the places, and what became of the frames.
+half (bar: 1 MB an hour in all), the places, and what became of the frames. Memory varies by tens of
+MB within seconds, so the slope is also given for the median of each minute.
 
 Films, runs and results are kept in a folder; an interrupted benchmark continues. To measure again,
 delete `live.jsonl` there.
@@ -53,6 +54,7 @@ from benchmarks.live_score import (
     metrics,
     tracked,
 )
+from pipeline.contract import Array
 from tests.support.paths import ROOT
 from tests.support.scenes import encode
 from tests.support.scenes.live import FILMS
@@ -240,17 +242,22 @@ def loop(options: argparse.Namespace) -> None:
     """Follow a film without an end, and print what stays and what grows."""
     film, seconds = to_and_fro(options.folder), 60 * options.minutes
     out = options.folder / "runs" / "loop"
-    run = watched(film, out, seconds, *options.words, files=(), every_s=3.0, loop=True)
+    run = watched(film, out, seconds, *options.words, files=(), every_s=0.25, loop=True)
     live = [usage for usage in run.usage if usage.at_s <= seconds]
-    print(
-        "| process | MB after 1/4, 1/2, 3/4 and all of the time | MB an hour in the second half |"
-    )
-    print("|---|---|---|")
+    print("| process | MB in each quarter | MB an hour in the second half | of minute medians |")
+    print("|---|---|---|---|")
+    at_s = np.array([usage.at_s for usage in live])
+    late = at_s >= seconds / 2
     for name in [*live[-1].memory_mb, "all"]:
-        quarters = [live[(len(live) - 1) * n // 4] for n in (1, 2, 3, 4)]
-        cells = ", ".join(f"{memory_of(usage, name):.0f}" for usage in quarters)
-        slope, error = growth(live[len(live) // 2 :], name)
-        print(f"| {name} | {cells} | {slope:.1f} ± {error:.1f} |")
+        memory = np.array([memory_of(usage, name) for usage in live])
+        cells = [", ".join(f"{np.median(part):.1f}" for part in np.array_split(memory, 4))]
+        cells += [growth(at_s[late], memory[late])]
+        minutes = max(3, round(options.minutes / 2))
+        medians = (
+            np.array([np.median(part) for part in np.array_split(values[late], minutes)])
+            for values in (at_s, memory)
+        )
+        print(f"| {name} | {' | '.join(cells)} | {growth(*medians)} |")
     found = metrics(run, "decode")
     received, *ends = (
         found[f"{name}_frames"] for name in ("received", "processed", "dropped", "failed")
@@ -267,12 +274,10 @@ def memory_of(usage: Usage, name: str) -> float:
     return sum(usage.memory_mb.values()) if name == "all" else usage.memory_mb.get(name, 0.0)
 
 
-def growth(usage: list[Usage], name: str) -> tuple[float, float]:
-    """Return the slope of the memory of a process and its standard error, MB an hour."""
-    hours = np.array([one.at_s for one in usage]) / 3600
-    memory = np.array([memory_of(one, name) for one in usage])
-    (slope, _), covariance = np.polyfit(hours, memory, 1, cov=True)
-    return float(slope), float(np.sqrt(covariance[0, 0]))
+def growth(at_s: Array, memory_mb: Array) -> str:
+    """Return the slope of memory and its standard error, MB an hour."""
+    (slope, _), covariance = np.polyfit(at_s / 3600, memory_mb, 1, cov=True)
+    return f"{slope:.1f} ± {np.sqrt(covariance[0, 0]):.1f}"
 
 
 def main() -> None:

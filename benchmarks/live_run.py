@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -51,7 +52,8 @@ class Usage:
     """Since the film began."""
     cpu_s: dict[str, float]
     memory_mb: dict[str, float]
-    """Resident memory without pages of files, which the system takes back at any time."""
+    """Resident memory without pages of files, which the system takes back at any time; shared
+    memory counts in each process that has read it."""
     sum_ms: float
     """CPU time of a sum that is always the same: how fast the machine is now."""
 
@@ -87,8 +89,7 @@ class Processes:
                 with suppress(psutil.Error, OSError):
                     times = process.cpu_times()
                     self._cpu_s[process.pid] = times.user + times.system
-                    memory = process.memory_info()
-                    memory_mb[process.pid] = (memory.rss - memory.shared) / 1e6
+                    memory_mb[process.pid] = _memory_mb(process.pid)
                     self._identify(process.pid)
         start = time.thread_time()
         sum(range(300_000))
@@ -108,6 +109,11 @@ class Processes:
             name = self._names.get(pid, "other")
             total[name] = total.get(name, 0.0) + value
         return total
+
+
+def _memory_mb(pid: int) -> float:
+    status = Path(f"/proc/{pid}/status").read_text()
+    return sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s+(\d+)", status))) * 1024 / 1e6
 
 
 def watched(

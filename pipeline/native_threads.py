@@ -7,7 +7,7 @@ for the pose of a keyframe, 41 instead of 46 CPU ms for the flow and motion of a
 
 from __future__ import annotations
 
-__all__ = ["SETTINGS"]
+__all__ = ["LIVE_SETTINGS", "SETTINGS"]
 
 SETTINGS = {
     "OPENBLAS_NUM_THREADS": "1",
@@ -18,3 +18,11 @@ SETTINGS = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
 }
 """Environment variables; those of the user take precedence."""
+
+LIVE_SETTINGS = {
+    # `malloc_trim` leaves the end of all heaps but the first, and each thread would have its own.
+    "MALLOC_ARENA_MAX": "1",
+    # The kernel fills the holes in huge pages again, even those of an idle process.
+    "NUMPY_MADVISE_HUGEPAGE": "0",
+}
+"""Further ones for cameras, which run for days: memory that is returned stays returned."""

@@ -8,7 +8,7 @@ import os
 import sys
 from contextlib import suppress
 
-from pipeline.native_threads import SETTINGS
+from pipeline.native_threads import LIVE_SETTINGS, SETTINGS
 from pipeline.worker_process import prestart
 
 __all__ = ["main"]
@@ -21,7 +21,8 @@ DECODE = ("stages.decode.pyav", "stages.sample.adaptive")
 
 def main() -> int:
     """Run the command line; return the exit code."""
-    os.environ |= {**SETTINGS, **os.environ}
+    live = LIVE_SETTINGS if sys.argv[1:2] == ["watch"] else {}
+    os.environ |= {**SETTINGS, **live, **os.environ}
     # Stages run in threads. By default, each waits up to 5 ms for its turn, again and again.
     sys.setswitchinterval(0.001)
     try:

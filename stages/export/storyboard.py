@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import Any, ClassVar, Literal
 
 import cv2
@@ -12,6 +13,7 @@ from pydantic import Field
 
 from pipeline.contract import Context, Frames, Options, Stage
 from stages.export._publish import publish
+from stages.export._scratch import Scratch, Spool
 from stages.export._vtt import timestamp
 
 __all__ = ["Config", "Model"]
@@ -26,14 +28,20 @@ class Config(Options):
 
 
 class Model(Stage[Config]):
-    """Keeps images at regular intervals; the interval doubles when there are too many."""
+    """Keeps images at regular intervals, on disk; the interval doubles when there are too many."""
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
     def open(self, context: Context) -> None:
         """Start without images."""
         super().open(context)
-        self._pictures: list[tuple[int, npt.NDArray[np.uint8]]] = []
+        assert context.folder is not None, "exporters are opened with a run folder"
+        self._scratch = Scratch(self)
+        self._spool = Spool(self._scratch, "pictures", context.folder / "storyboard.jpg")
+        self._pictures: list[tuple[int, int]] = []
+        """Time of each image, ns, and where it begins in the spool."""
+        self._size: tuple[int, int] | None = None
+        """Width and height of all images, px."""
         self._step_ns = 0
         self._last_ns = -1
 
@@ -44,7 +52,8 @@ class Model(Stage[Config]):
             self._last_ns = pts_ns
             if self._pictures and pts_ns < self._pictures[-1][0] + self._step_ns:
                 continue
-            self._pictures.append((pts_ns, self._small(frames.images[t])))
+            self._pictures.append((pts_ns, self._spool.length))
+            self._spool.append(self._small(frames.images[t]).tobytes())
             if len(self._pictures) >= 2 * self.config.pictures:
                 span_ns = self._pictures[-1][0] - self._pictures[0][0]
                 self._step_ns = max(2 * self._step_ns, span_ns // self.config.pictures)
@@ -57,44 +66,55 @@ class Model(Stage[Config]):
                 kept.append(picture)
         self._pictures = kept
 
-    def _small(self, image: npt.NDArray[np.uint8]) -> npt.NDArray[np.uint8]:
-        if self._pictures:
-            size = self._pictures[0][1].shape[1::-1]
-        else:
-            size = (
-                self.config.width,
-                max(1, round(self.config.width * image.shape[0] / image.shape[1])),
-            )
-        small: Any = cv2.resize(image, size, interpolation=cv2.INTER_AREA)
-        # Snapshots share the array.
-        small.flags.writeable = False
-        return small
+    def _small(self, image: npt.NDArray[np.uint8]) -> npt.NDArray[Any]:
+        if self._size is None:
+            width = self.config.width
+            self._size = width, max(1, round(width * image.shape[0] / image.shape[1]))
+        return cv2.resize(image, self._size, interpolation=cv2.INTER_AREA)
 
-    def snapshot(self) -> dict[str, Any]:
-        """Return the images and their times."""
+    def _read(self, width: int, height: int) -> Iterator[tuple[int, npt.NDArray[np.uint8]]]:
+        with self._spool.reading() as file:
+            for pts_ns, start in self._pictures:
+                file.seek(start)
+                data = file.read(height * width * 3)
+                yield pts_ns, np.frombuffer(data, np.uint8).reshape(height, width, 3)
+
+    def snapshot(self) -> dict[str, Any] | None:
+        """Return the times of the images; they are in the scratch folder."""
+        if not self._scratch.lasts:
+            return None
         return {
-            "times_ns": [pts_ns for pts_ns, _ in self._pictures],
-            "pictures": [picture for _, picture in self._pictures],
+            "spool": self._spool.length,
+            "pictures": [list(picture) for picture in self._pictures],
+            "size": self._size and list(self._size),
             "step_ns": self._step_ns,
             "last_ns": self._last_ns,
         }
 
     def restore(self, state: dict[str, Any]) -> None:
         """Resume from a snapshot."""
-        self._pictures = list(zip(state["times_ns"], state["pictures"], strict=True))
+        self._spool.restore(state["spool"])
+        self._pictures = [(pts_ns, start) for pts_ns, start in state["pictures"]]
+        self._size = state["size"] and tuple(state["size"])
         self._step_ns, self._last_ns = state["step_ns"], state["last_ns"]
+
+    def close(self) -> None:
+        """Close the spool."""
+        if hasattr(self, "_spool"):
+            self._spool.close()
+            self._scratch.close()
 
     def finish(self) -> None:
         """Write the sheet and the time and position of each image; without frames, nothing."""
-        if not self._pictures:
+        if self._size is None:
             return
-        height, width = self._pictures[0][1].shape[:2]
+        width, height = self._size
         columns = math.ceil(math.sqrt(len(self._pictures)))
         rows = math.ceil(len(self._pictures) / columns)
         sheet = np.zeros((rows * height, columns * width, 3), dtype=np.uint8)
         cues = ["WEBVTT\n"]
         ends = [pts_ns for pts_ns, _ in self._pictures[1:]] + [self._last_ns]
-        for n, (pts_ns, picture) in enumerate(self._pictures):
+        for n, (pts_ns, picture) in enumerate(self._read(width, height)):
             y, x = n // columns * height, n % columns * width
             sheet[y : y + height, x : x + width] = picture
             start, end = pts_ns // 1_000_000, max(ends[n], pts_ns + 1_000_000) // 1_000_000

@@ -24,6 +24,28 @@ print(full - held())
 """
 
 
+PEAK = """
+import os, threading, time
+from pipeline.native_threads import LIVE_SETTINGS
+from pipeline.worker import allocator
+
+os.environ |= LIVE_SETTINGS
+allocator.KEPT_S = 0.2
+allocator.keep_freed()
+held = lambda: int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+before = held()
+stage = threading.Thread(target=lambda: b"x" * (40 << 20))
+stage.start()
+stage.join()
+time.sleep(1)
+print(held() - before)
+"""
+
+
+def test_a_peak_in_a_thread_of_a_camera_run_does_not_stay() -> None:
+    assert int(subprocess.check_output([sys.executable, "-c", PEAK])) < 8 << 20
+
+
 def _measured(how: str) -> tuple[int, int]:
     said = subprocess.run(
         [sys.executable, "-c", PROGRAM, how], capture_output=True, text=True, check=True
