@@ -26,6 +26,9 @@ FIRST_ROOM = 16
 """Number of rows that memory is reserved for at first; the system provides what is written."""
 MOST_BUFFERS = 4
 """Maximum number of buffers of a stack: several stages may still be using earlier states."""
+SPARE_FOR = 16
+"""Number of states that only add rows after which spare buffers are released. Depth maps change
+every few states; with a new buffer each time, copying them took a third of the time of depth."""
 OPEN_FILES = Path("/proc/self/fd")
 LOCKS = OPEN_FILES.is_dir()
 """Whether the system can tell if another process is using a buffer."""
@@ -154,6 +157,8 @@ class GrowingStack:
         """Start without rows."""
         self._buffers: list[_Buffer] = []
         """The current one is last."""
+        self._appends = 0
+        """Number of calls in a row that changed no earlier row."""
 
     def of(self, rows: Sequence[Any], array: Callable[[Any], npt.NDArray[Any]]) -> Any:
         """Return the arrays of all rows, [K, ...]; what was returned before does not change.
@@ -164,8 +169,11 @@ class GrowingStack:
             array: Returns the array of a row; all have the same shape and dtype.
         """
         if self._buffers and self._buffers[-1].can_append(rows):
-            del self._buffers[:-1]
+            self._appends += 1
+            if self._appends >= SPARE_FOR:
+                del self._buffers[:-1]
             return self._buffers[-1].write(rows, array)
+        self._appends = 0
         buffer = next((one for one in self._buffers if one.is_free(len(rows))), None)
         if buffer is None:
             room = max((one.room for one in self._buffers), default=FIRST_ROOM)

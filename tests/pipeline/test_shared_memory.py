@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline.shared_memory import GrowingStack, SharedMemory, zeros
+from pipeline.shared_memory import SPARE_FOR, GrowingStack, SharedMemory, zeros
 from pipeline.worker.transfer import receive, send
 
 
@@ -103,3 +103,24 @@ def test_memory_that_nobody_reads_is_used_again() -> None:
     assert received[:, 0].tolist() == values
     del received
     assert other in [address(next_state()) for _ in range(3)]
+
+
+@pytest.mark.parametrize(("appends", "kept"), [(1, True), (SPARE_FOR, False)])
+def test_spare_memory_outlasts_a_few_states_that_only_add_rows(appends: int, kept: bool) -> None:
+    stack, rows, read = GrowingStack(), [[n] for n in range(40)], []
+
+    def array(row: list[int]) -> np.ndarray:
+        read.append(row)
+        return np.full(4, row[0], np.float32)
+
+    for _ in range(2):
+        rows[-1] = [-1]
+        in_use = stack.of(rows, array)
+    for n in range(appends):
+        rows.append([n])
+        in_use = stack.of(rows, array)
+    read.clear()
+    rows[-1] = [-1]
+    assert stack.of(rows, array)[:, 0].tolist() == [row[0] for row in rows]
+    assert in_use[-1, 0] == appends - 1
+    assert (len(read) < 40) == kept
