@@ -21,7 +21,17 @@ import psutil
 from benchmarks.camera import began_at, watch
 from tests.support.rtsp_server import Loopback
 
-__all__ = ["CLOUD", "TRAJECTORY", "State", "Usage", "Watched", "watched"]
+__all__ = [
+    "CLOUD",
+    "LIBRARIES",
+    "LOOK_S",
+    "TRAJECTORY",
+    "Processes",
+    "State",
+    "Usage",
+    "Watched",
+    "watched",
+]
 
 TRAJECTORY, CLOUD = "trajectory.tum", "points.ply"
 LOOK_S = 0.05
@@ -95,6 +105,15 @@ class Processes:
         sum(range(300_000))
         sum_ms = 1000 * (time.thread_time() - start)
         return Usage(at_s, self._by_name(self._cpu_s), self._by_name(memory_mb), sum_ms)
+
+    def kill(self, name: str) -> None:
+        """Kill the child with one of the names of `LIBRARIES`."""
+        for child in self._main.children():
+            self._identify(child.pid)
+            if self._names.get(child.pid) == name:
+                child.kill()
+                return
+        raise LookupError(f"the command has no process for {name}")
 
     def _identify(self, pid: int) -> None:
         # A child may load its library late.

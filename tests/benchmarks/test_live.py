@@ -11,7 +11,7 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.live import HEADS, Result, growth
 from benchmarks.live_films import CELL_M, Filmed, surface
-from benchmarks.live_run import CLOUD, TRAJECTORY, Processes, State, Usage, Watched
+from benchmarks.live_run import CLOUD, TRAJECTORY, Processes, State, Watched
 from benchmarks.live_score import (
     Trajectory,
     clouds,
@@ -151,10 +151,8 @@ def test_the_surface_is_seen_first_and_then_at_an_angle():
 
 
 def test_the_slope_of_the_memory():
-    usage = [Usage(60.0 * n, {}, {"main": 500 + 2 * n, "decoder": 100.0}, 3.0) for n in range(20)]
-    slope, error = growth(usage, "all")
-    assert slope == pytest.approx(120)
-    assert error < 1e-3
+    minutes = np.arange(20.0)
+    assert growth(60 * minutes, 600 + 2 * minutes) == "120.0 ± 0.0"
 
 
 def test_the_time_of_a_process_is_counted():
