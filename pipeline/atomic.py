@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import functools
+import itertools
 import os
 import shutil
+import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +19,8 @@ __all__ = ["creating", "disk_errors", "replacing", "replacing_folder", "write_te
 
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 """Of renameat2(2)."""
+_PROCESS = os.urandom(6).hex()
+"""Distinguishes processes of different machines that write to the same folder."""
 
 
 DISCONNECTED = (errno.EIO, errno.ENODEV, errno.ENXIO, errno.ENOTCONN, errno.ESTALE)
@@ -129,4 +134,12 @@ def write_text(path: Path, text: str) -> None:
 
 def _temporary_beside(path: Path, suffix: str = "") -> Path:
     # `tempfile` ignores the umask, which cannot be read without changing it for all threads.
-    return path.parent / f".writing-{os.urandom(8).hex()}{suffix}"
+    writer = os.getpid(), threading.get_ident()
+    paths = (path.parent / _temporary_name(*writer, number, suffix) for number in itertools.count())
+    return next(free for free in paths if not os.path.lexists(free))
+
+
+@functools.lru_cache(256)
+def _temporary_name(process: int, thread: int, number: int, suffix: str) -> str:
+    # The same object each time: `pathlib` interns names, and Python 3.12 never frees those.
+    return f".writing-{_PROCESS}-{process}-{thread:x}-{number}{suffix}"

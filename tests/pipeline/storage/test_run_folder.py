@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 from pipeline.atomic import replacing, replacing_folder
 from pipeline.contract import Actions, Loss
 from pipeline.errors import OutputError
+from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
 from pipeline.telemetry import Meter
 
@@ -200,3 +202,20 @@ def test_a_folder_that_is_no_run_is_refused(tmp_path: Path) -> None:
         RunFolder.create(tmp_path / "run", resume=False)
     with pytest.raises(OutputError, match="holds no run to resume"):
         RunFolder.create(tmp_path / "run", resume=True)
+
+
+def test_what_is_written_with_every_clip_interns_no_new_names(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The table of interned strings would grow for as long as a camera runs."""
+    interned: set[str] = set()
+    monkeypatch.setattr(sys, "intern", lambda text: interned.add(text) or text)
+    snapshots = Snapshots(tmp_path / "snapshots")
+    counts = []
+    for number in range(1, 20):
+        snapshots.save(number, {"image": np.zeros(10_000)}, needed_from=number)
+        with replacing(tmp_path / "a.jpg") as one, replacing(tmp_path / "b.jpg") as other:
+            assert one != other
+        counts.append(len(interned))
+    assert counts[-1] == counts[2]
+    assert len(list(snapshots.folder.iterdir())) == 2
