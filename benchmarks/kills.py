@@ -2,7 +2,7 @@
 
     python -m benchmarks.kills
 
-The film "loop" of `benchmarks.live` is served over RTSP again and again, and each kind of worker is
+The film of four rooms of `benchmarks.live` is served over RTSP, and each kind of worker is
 killed in a run of its own while the place grows. Printed is the time until the next picture has
 passed the stages of the events (`preview.jpg`; the film has few events; bar: 5 s), and until cloud
 and splats are written again. The first file after the kill does not count: it may have been on its
@@ -25,8 +25,8 @@ from benchmarks.live_run import CLOUD, LIBRARIES, LOOK_S, TRAJECTORY, Processes
 from tests.support.rtsp_server import Loopback
 
 FILES = ("preview.jpg", CLOUD, "splats.ply")
-AFTER_S = 25.0
-"""How long the run is followed after the kill."""
+BEFORE_S, AFTER_S = 8.0, 25.0
+"""Time from the first cloud to the kill, and for which the run is followed after it."""
 
 
 def written_s(folder: Path) -> list[float]:
@@ -43,15 +43,16 @@ def written_s(folder: Path) -> list[float]:
 
 
 def row(worker: str, out: Path) -> str:
-    """Kill a worker as soon as there are splats; return the row of the table."""
-    with Loopback(filmed("loop").path, loop=True) as server:
+    """Kill a worker a while after the first cloud; return the row of the table."""
+    with Loopback(filmed("corridor").path) as server:
         command = watch(server.url(), out, "--quiet", "export.preview.every_s=0")
         try:
             began_at(server, command)
-            while not (out / "splats.ply").exists():
+            while not (out / CLOUD).exists():
                 if command.poll() is not None:
                     raise RuntimeError(f"the command ended with exit code {command.returncode}")
                 time.sleep(LOOK_S)
+            time.sleep(BEFORE_S)
             before = np.loadtxt(out / TRAJECTORY)[:, 0]
             Processes(command).kill(worker)
             cells = [f"{at_s:.1f}" for at_s in written_s(out)]
