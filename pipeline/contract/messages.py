@@ -564,6 +564,9 @@ class Splats(Message):
     """Width and height of the images of the `Views`, px."""
     antialiased: bool = False
     """Whether the opacity compensates for the blur of 0.3 px^2 (Mip-Splatting)."""
+    improving: bool = False
+    """Whether more training on the same state of a growing place would improve them. The stage then
+    receives that state again, unless a newer one waits."""
 
     def __post_init__(self) -> None:
         Message.__post_init__(self)

@@ -96,7 +96,7 @@ class Prefetch(Iterator[T], Generic[T]):
     def __next__(self) -> T:
         if self._ended:
             raise StopIteration
-        late = not self._queue.empty()
+        late = self.ready
         item = self._queue.get()
         now = time.monotonic()
         self._took_s, self._taken_at = now - self._taken_at if late else 0.0, now
@@ -109,9 +109,14 @@ class Prefetch(Iterator[T], Generic[T]):
         return item
 
     @property
+    def ready(self) -> bool:
+        """Whether the next item, or the end, waits."""
+        return not self._queue.empty()
+
+    @property
     def delay_s(self) -> float:
         """How long the consumer last took while the next item waited; 0 if none did."""
-        waits_s = 0.0 if self._queue.empty() else time.monotonic() - self._taken_at
+        waits_s = time.monotonic() - self._taken_at if self.ready else 0.0
         return max(self._took_s, waits_s)
 
     def close(self) -> None:

@@ -29,6 +29,7 @@ from pipeline.contract import (
     Probe,
     Progress,
     Source,
+    Splats,
     Stage,
     Tracks,
     Views,
@@ -112,6 +113,8 @@ class LocalRunner:
             if len(later) > 1:
                 # Splats take all the time that is left.
                 self._place.append(items)
+            else:
+                items = _repeated(items)
             if not opened:
                 items, opened = self._opening(items, list(runners.values())), True
             items = self._chain(later.pop(0), items, runners)
@@ -543,6 +546,19 @@ def _ahead(items: Items, kinds: set[type]) -> Items:
                 yield item
     finally:
         _close(items)
+
+
+def _repeated(items: Prefetch[Messages]) -> Items:
+    """Yield a state of the place again, as long as its splats improve and no other item waits."""
+    try:
+        for state in items:
+            while True:
+                item = dict(state)
+                yield item
+                if items.ready or Splats not in item or not item[Splats].improving:
+                    break
+    finally:
+        items.close()
 
 
 def _after_first(items: Items, call: Callable[[], object]) -> Items:

@@ -4,8 +4,9 @@ While the stream runs, a stage may return a state of the place with a clip: mess
 whole place as known so far. A state passes through the stages of the reconstruction one after the
 other, then through those of the splats. Each of these two parts of the chain works on one state,
 while another may wait. For a camera a newer one replaces it, so there are at most four states,
-whatever the delay, and no clip waits for them. For a file all are reconstructed, in order, so that
-the result does not depend on the speed of the workers; splats are trained once, at the end.
+whatever the delay, and no clip waits for them. While none waits, splats receive the last one again,
+as long as they improve. For a file all are reconstructed, in order, so that the result does not
+depend on the speed of the workers; splats are trained once, at the end.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ class _Part:
     left: deque[StageState] = field(default_factory=deque[StageState])
     """Stages that have not received this state."""
     task: Task | None = None
+    repeats: bool = False
+    """Whether this state passes through the stages again, unless another one waits by then."""
 
     @property
     def idle(self) -> bool:
@@ -91,12 +94,18 @@ class GrowingPlace:
         self._release({kind: part.messages.pop(kind) for kind in unneeded})
         self._advance(part)
 
+    def repeat(self, task: Task) -> None:
+        """Note that the state of a task is worth another pass; call it before `done`."""
+        part = self._part_of(task)
+        if part is not None and not self._ended:
+            part.repeats = True
+
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
         part = self._part_of(task)
         if part is not None:
             part.left.clear()
-            part.task = None
+            part.task, part.repeats = None, False
             self._release(part.messages)
             part.messages = {}
             self._advance(part)
@@ -128,6 +137,7 @@ class GrowingPlace:
             while part.waiting:
                 self._release(part.waiting.popleft())
             part.left.clear()
+            part.repeats = False
 
     def abandon(self) -> list[MessageRef]:
         """Return all messages that are still held, after the stream has ended."""
@@ -155,10 +165,12 @@ class GrowingPlace:
         while part.task is None and not part.idle:
             if not part.messages:
                 part.messages, part.left = part.waiting.popleft(), deque(part.stages)
-            elif not part.left:
-                self._leave(part)
-            else:
+            elif part.left:
                 self._offer(part, part.left.popleft())
+            elif part.repeats and not part.waiting:
+                part.left, part.repeats = deque(part.stages), False
+            else:
+                self._leave(part)
 
     def _offer(self, part: _Part, stage: StageState) -> None:
         taken = None if stage.stopped else stage.planned.link.ports.take(part.messages)
@@ -170,7 +182,7 @@ class GrowingPlace:
 
     def _leave(self, part: _Part) -> None:
         """Pass a state on to the splats."""
-        messages, part.messages = part.messages, {}
+        messages, part.messages, part.repeats = part.messages, {}, False
         if part is self._reconstruction and self._needed(part):
             self._enter(self._splats, messages)
         else:
@@ -178,7 +190,7 @@ class GrowingPlace:
 
     def _needed(self, part: _Part) -> set[type]:
         """Return the types of message that later stages read."""
-        later = list(part.left)
+        later = list(part.stages if part.repeats else part.left)
         if part is self._reconstruction and self.info.live and not self._ended:
             later += self._splats.stages
         return {kind for stage in later for kind in stage.planned.link.ports.reads}

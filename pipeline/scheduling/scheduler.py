@@ -334,6 +334,8 @@ class Scheduler:
         elif task.kind == "grow":
             if isinstance(outcome, Processed) and outcome.snapshot_saved:
                 stage.snapshot = task.place + 1
+            if isinstance(outcome, Processed) and outcome.improving:
+                dataflow.growing.repeat(task)
             dataflow.grown(task, outputs)
         else:
             self._count(task, result, again=again)

@@ -16,6 +16,7 @@ import json
 import os
 import re
 import shutil
+import weakref
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,9 @@ INLINE_BYTES = 16_384
 """Arrays below this size are stored in the JSON, where a separate file would cost more."""
 MARK = "__array__"
 
+Written = dict[int, tuple[weakref.ref[Array], str]]
+"""Identity of an array to the array and its file; a later array may get the same identity."""
+
 
 class Snapshots:
     """The snapshots of one stage of one stream."""
@@ -38,8 +42,7 @@ class Snapshots:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self._serial = 0
-        self._written: dict[int, tuple[Array, str]] = {}
-        """Identity of an array to the array (kept alive, so that it stays unique) and its file."""
+        self._written: Written = {}
         self._files: dict[int, set[str]] = {}
         """Snapshot number to its array files."""
         if folder.is_dir():
@@ -65,7 +68,7 @@ class Snapshots:
             TypeError: The state is not plain data.
         """
         files: set[str] = set()
-        held: dict[int, tuple[Array, str]] = {}
+        held: Written = {}
         with disk_errors(self.folder):
             self.folder.mkdir(parents=True, exist_ok=True)
             tree = {"state": self._plain(state, files, held), "told": beside}
@@ -112,7 +115,7 @@ class Snapshots:
         with suppress(FileNotFoundError):
             os.unlink(self._path(name))
 
-    def _plain(self, value: Any, files: set[str], held: dict[int, tuple[Array, str]]) -> Any:
+    def _plain(self, value: Any, files: set[str], held: Written) -> Any:
         if value is None or isinstance(value, bool | int | float | str):
             return value
         if isinstance(value, np.generic):
@@ -123,9 +126,9 @@ class Snapshots:
             if value.nbytes < INLINE_BYTES:
                 raw = base64.b64encode(np.ascontiguousarray(value).tobytes()).decode()
                 return {MARK: [value.dtype.str, list(value.shape), raw]}
-            known = self._written.get(id(value)) or held.get(id(value))
-            name = known[1] if known else self._write(value)
-            held[id(value)] = (value, name)
+            known = held.get(id(value)) or self._written.get(id(value))
+            name = known[1] if known and known[0]() is value else self._write(value)
+            held[id(value)] = (weakref.ref(value), name)
             files.add(name)
             return {MARK: name}
         if isinstance(value, list | tuple):
@@ -154,7 +157,7 @@ class Snapshots:
             if not re.fullmatch(r"a\d+\.npy", stored):
                 raise ValueError(f"'{stored}' is not the name of an array")
             array = np.load(self.folder / stored, allow_pickle=False)
-            self._written[id(array)] = (array, stored)
+            self._written[id(array)] = (weakref.ref(array), stored)
         else:
             dtype, shape, raw = stored
             flat = np.frombuffer(base64.b64decode(raw), np.dtype(dtype))

@@ -250,6 +250,8 @@ class Processed:
     """Whether a snapshot of the stage's state after this call is on disk."""
     growing: bool = False
     """Whether the results are a state of a growing place."""
+    improving: bool = False
+    """Whether the same state would give better results next time, see `Splats.improving`."""
 
 
 @dataclass(frozen=True, kw_only=True)

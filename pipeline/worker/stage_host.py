@@ -217,11 +217,13 @@ class StageHost:
                 given = _unpacked(request.messages, arrays)
                 self._begin_call(request)
                 messages = self._process(request, given)
-                growing = any(getattr(message, "growing", False) for message in messages)
-                if not self._own:
-                    return messages, Processed(growing=growing)
-                self._collect_events(request, messages)
-                return messages, Processed(snapshot_saved=self._save(request), growing=growing)
+                if self._own:
+                    self._collect_events(request, messages)
+                return messages, Processed(
+                    snapshot_saved=bool(self._own) and self._save(request),
+                    growing=any(getattr(message, "growing", False) for message in messages),
+                    improving=any(getattr(message, "improving", False) for message in messages),
+                )
 
     def _begin_call(self, request: ProcessItem) -> None:
         meter = self._meters[request.stage]

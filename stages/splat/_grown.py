@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -47,6 +48,38 @@ class Grown:
     """CPU time of all states, s."""
     began: float
     """When training began, by its clock, s."""
+    repeated: int = 0
+    """Number of training steps on this state, after its first moment."""
+    last_steps: int = 0
+    """Number of training steps in the last moment."""
+    last_psnr: tuple[float, float] | None = None
+    """Last point of the training curve: s since the training began, and dB."""
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return everything as plain data; the clock must be `time.perf_counter`."""
+        return vars(self) | {
+            "gaussians": {name: part.cpu().numpy() for name, part in self.gaussians.items()},
+            "drawn": np.array(list(self.drawn.items()), np.int64),
+            # The next process may be on another machine.
+            "began": self.began - time.perf_counter() + time.time(),
+        }
+
+    @classmethod
+    def restored(cls, state: dict[str, Any]) -> Grown:
+        """Return what `snapshot` described."""
+        gaussians = {name: torch.tensor(part) for name, part in state["gaussians"].items()}
+        converted = {
+            "gaussians": gaussians,
+            "drawn": dict(state["drawn"].tolist()),
+            "began": state["began"] - time.time() + time.perf_counter(),
+            "last_psnr": state["last_psnr"] and tuple(state["last_psnr"]),
+        }
+        return cls(**state | converted)
+
+    def is_of(self, views: Views) -> bool:
+        """Return whether the views are the same state of a growing place again."""
+        same = views.growing and np.array_equal(self.index, views.index)
+        return same and np.array_equal(self.T_world_camera, views.T_world_camera)
 
     def drawn_of(self, views: Views) -> npt.NDArray[np.int64]:
         """Return the number of training steps on each view so far, [K]."""

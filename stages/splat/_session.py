@@ -19,7 +19,7 @@ from stages.splat._frozen import Paged
 from stages.splat._grown import Grown
 from stages.splat._memory import fits
 from stages.splat._options import TrainingOptions
-from stages.splat._start import start
+from stages.splat._start import planned_steps, start
 from stages.splat._train import Quality, Trainer
 
 __all__ = ["Session"]
@@ -33,6 +33,8 @@ ROUND_FROM = 0.45
 """Share at which later rounds begin: full resolution, and growth nearly over."""
 SOME = 4
 """Number of held-out views that are measured while the training goes on."""
+PAUSE_S = 10.0
+"""Time without training from which the curve shows a pause."""
 
 
 class Session:
@@ -72,6 +74,7 @@ class Session:
         self._key = "" if folder is None else key_of(self._options, stage.context.seed, scene)
         self._reported_at = self._checkpointed_at = time.monotonic()
         self._loss, self._psnr = math.nan, ""
+        self._last_psnr = None if grown is None else grown.last_psnr
         self._best: tuple[Quality, dict[str, torch.Tensor], dict[str, Any]] | None = None
 
     def run(self) -> Splats:
@@ -84,11 +87,20 @@ class Session:
                 self._restore(state)
             elif why:
                 self._stage.warn(f"a checkpoint was found but {why}: training starts from scratch")
+        if self._last_psnr is not None and self._before_s > self._last_psnr[0] + PAUSE_S:
+            self._stage.measure("growing_psnr_db", self._last_psnr[1], at_s=self._before_s)
         quality = self._rounds()
         self._report_metrics(quality)
         if self._path is not None:
             self._path.unlink(missing_ok=True)
-        return _message_of(self.trainer, self._views)
+        improving = self._views.growing and self._repeated < planned_steps(self._views)
+        return _message_of(self.trainer, self._views, improving=improving)
+
+    @property
+    def _repeated(self) -> int:
+        """Number of training steps on this state, after its first moment."""
+        before = self._before
+        return before.repeated + self.trainer.step if before and before.is_of(self._views) else 0
 
     @contextmanager
     def _beside_training(self) -> Generator[None]:
@@ -116,6 +128,9 @@ class Session:
             steps=trainer.step + (0 if before is None else before.steps),
             cpu_s=time.process_time() - self._cpu_s,
             began=self._began,
+            repeated=self._repeated,
+            last_steps=trainer.step,
+            last_psnr=self._last_psnr,
         )
 
     def _rounds(self) -> Quality | None:
@@ -186,6 +201,7 @@ class Session:
             name = "growing_psnr_db" if self._views.growing else "held_out_psnr_db"
             at_s = self._before_s + self.trainer.budget.elapsed_s
             self._stage.measure(name, quality[0], at_s=at_s)
+            self._last_psnr = at_s, quality[0]
 
     def _write_checkpoint(self) -> None:
         if self._path is None:
@@ -235,7 +251,7 @@ def _some(numbers: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
     return numbers[np.linspace(0, len(numbers) - 1, min(len(numbers), SOME)).round().astype(int)]
 
 
-def _message_of(trainer: Trainer, views: Views) -> Splats:
+def _message_of(trainer: Trainer, views: Views, *, improving: bool) -> Splats:
     """Return the trained Gaussians, without those that are not finite."""
     arrays = {name: p.detach().cpu().numpy() for name, p in trainer.gaussians.items()}
     whole = np.ones(trainer.count, np.bool_)
@@ -255,4 +271,5 @@ def _message_of(trainer: Trainer, views: Views) -> Splats:
         held_out=trainer.training_views.held_out.astype(np.int32),
         size=(width, height),
         antialiased=trainer.options.antialiased,
+        improving=improving,
     )

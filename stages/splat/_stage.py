@@ -5,9 +5,11 @@ Torch is imported when a stage is opened, so that listing models stays fast.
 
 from __future__ import annotations
 
+import math
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from pipeline.contract import Context, Points, Resources, Splats, Stage, Views
 from pipeline.errors import PartNotMade
@@ -21,6 +23,8 @@ __all__ = ["SplatStage"]
 
 LEAST_URGENT = 19
 """Niceness while a stream runs: everything else on the machine goes first."""
+SNAPSHOT_EVERY_S = 20.0
+"""Time between two snapshots while training goes on; each is as large as `splats.ply`."""
 
 O = TypeVar("O", bound=TrainingOptions)  # noqa: E741
 
@@ -48,6 +52,8 @@ class SplatStage(Stage[O]):
         torch.set_num_threads(1)
         self._backend = self.backend(context)
         self._grown: Grown | None = None
+        self._snapshot_at = -math.inf
+        """When the next snapshot is due (`time.monotonic`, s)."""
         # On Linux, niceness is that of a thread: what follows the stream has the usual one.
         self._meanwhile = ThreadPoolExecutor(1, "splat", os.nice, (LEAST_URGENT,))
 
@@ -62,7 +68,8 @@ class SplatStage(Stage[O]):
         """Return Gaussians trained to reproduce the views.
 
         While the place grows, they are trained a little further each time, with the CPU time that
-        other processes leave, and None is returned without a surface.
+        other processes leave, and None is returned without a surface. The same state may be given
+        again while they are `improving`.
 
         Raises:
             PartNotMade: There are too few views, no points, or too little memory.
@@ -85,6 +92,19 @@ class SplatStage(Stage[O]):
         grown, self._grown = self._grown, None
         return Session(self, self._backend, views, points, grown).run()
 
+    def snapshot(self) -> dict[str, Any] | None:
+        """Return the Gaussians of a growing place; None if the last snapshot is recent enough."""
+        if self._grown is None or time.monotonic() < self._snapshot_at:
+            return None
+        self._snapshot_at = time.monotonic() + SNAPSHOT_EVERY_S
+        return self._grown.snapshot()
+
+    def restore(self, state: dict[str, Any]) -> None:
+        """Continue from a snapshot."""
+        from stages.splat._grown import Grown
+
+        self._grown = Grown.restored(state)
+
     def _train_on(self, views: Views, points: Points) -> Splats:
         """Train the Gaussians so far for a moment."""
         from stages.splat._session import Session
@@ -92,4 +112,7 @@ class SplatStage(Stage[O]):
         session = Session(self, self._backend, views, points, self._grown)
         splats = session.run()
         self._grown = session.grown()
+        if not splats.improving:
+            # The next call may be hours away.
+            self._snapshot_at = -math.inf
         return splats

@@ -23,7 +23,7 @@ from stages.splat._seeding import add_unexplained, all_points
 from stages.splat._train import Trainer
 from stages.splat._training_views import TrainingViews
 
-__all__ = ["scene_scale", "start", "usual_count"]
+__all__ = ["planned_steps", "scene_scale", "start", "usual_count"]
 
 BYTES_EACH = 1600
 """Memory of a Gaussian of degree 3 in training: 59 floats, their gradients and both moments, and
@@ -40,6 +40,10 @@ SCALE_POINTS = 5000
 """Number of points that give the scale of such a state."""
 MEANWHILE = (0.3, 0.95)
 """Part of the schedule for such a state: from full resolution on."""
+STEPS_A_VIEW = 50
+"""Training steps for a state that no other follows. Its moments then share one pass through that
+part of the schedule. Measured on an arc after 20 moments: 29.3 dB; with a pass each, 28.1 dB at
+best, and then less."""
 RISE = 1.3
 """Largest factor on the number of Gaussians in such a state, besides those for new surface."""
 RISE_FROM = 15
@@ -81,7 +85,8 @@ def start(
     most, limit = _most(stage, training_views, backend.free_bytes)
     if views.growing:
         xyz, rgb = (part[:: len(part) // SCALE_POINTS + 1] for part in all_points(views, points))
-        budget, begun = Budget(None, MOMENT_S, clock, end=MEANWHILE[1]), 0
+        begin, end = _part_of_schedule(grown, views)
+        budget, begun = Budget(None, MOMENT_S, clock, begin=begin, end=end), 0
         # With the same seed, every state would draw the views in the same order.
         seed += 0 if grown is None else grown.steps
     else:
@@ -110,6 +115,20 @@ def start(
     return trainer
 
 
+def planned_steps(views: Views) -> int:
+    """Return the number of steps after which the same state of a growing place is left alone."""
+    return STEPS_A_VIEW * len(views.index)
+
+
+def _part_of_schedule(grown: Grown | None, views: Views) -> tuple[float, float]:
+    """Return the shares of the schedule at which a moment begins and ends."""
+    if grown is None or not grown.is_of(views):
+        return MEANWHILE
+    steps = grown.repeated, grown.repeated + grown.last_steps
+    begin, end = np.interp(steps, (0, planned_steps(views)), MEANWHILE).tolist()
+    return begin, end
+
+
 def _grow(
     trainer: Trainer, grown: Grown | None, views: Views, points: Points | None, scratch: Path | None
 ) -> None:
@@ -130,7 +149,7 @@ def _grow(
     steps = float(training_views.drawn[training_views.trained].mean())
     rise = (RISE - 1) * min(max(steps / RISE_FROM - 1, 0.0), 1.0)
     trainer.most = min(trainer.room, round((1 + rise) * trainer.count))
-    trainer.begin_at(MEANWHILE[0])
+    trainer.begin_at(trainer.budget.begin)
 
 
 def _freeze(

@@ -387,6 +387,25 @@ def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, loc
             assert made["artifacts"][name] == expected["artifacts"][name]
 
 
+@pytest.mark.parametrize(("passes", "loses"), [(3, 0.0), (10**9, 0.0), (10**9, 0.1)])
+def test_splats_get_a_state_again_until_a_newer_one_waits(
+    passes: int, loses: float, tmp_path: Path
+) -> None:
+    slow = {f"{step}/scripted": 0.01 for step in ("depth", "fuse", "splat")}
+    slow |= {"pose/growing": 0.01, "sample/scripted": 4.0, "decode/scripted": 4.0}
+    calls = tmp_path / "calls.txt"
+    words = ("splat.model=scripted", f"splat.calls={calls}", f"splat.passes={passes}")
+    source, faults = film(tmp_path, frames=9, camera=True), Faults(slow=slow, loses=loses)
+    FaultyRun([source], tmp_path / "out", faults, *GROWING, *words, live=True).go()
+    states = [int(line) for line in calls.read_text().split()]
+    assert states == sorted(states)
+    # Clips of a camera that are lost cannot be decoded again.
+    if not loses:
+        assert outcome(tmp_path / "out" / "film")["exit"] == 0
+        counts = states.count(1), states.count(2)
+        assert counts == (3, 3) if passes == 3 else min(counts) > 3
+
+
 def test_a_resumed_run_still_says_that_the_decoder_failed(tmp_path: Path, local: Any) -> None:
     source = film(tmp_path, breaks_at=8)
     FaultyRun([source], tmp_path / "out", Faults(slow={"export/clips": 3.0})).go(8.0)

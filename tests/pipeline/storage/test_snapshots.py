@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import shutil
+import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -566,3 +567,15 @@ def test_what_a_cut_off_film_lacks_is_told_once_more_and_in_the_same_words(
         rest = [clip for clip, _ in taken(path, "adaptive", states[n], again)]
         assert same(rest, [clip for clip, _ in whole[n + 1 :]])
         assert again.losses == reported.losses
+
+
+def test_arrays_that_a_stage_has_dropped_are_freed_and_not_mistaken(tmp_path: Path) -> None:
+    """A new array usually takes the address of the one before."""
+    snapshots = Snapshots(tmp_path)
+    for number in range(1, 9):
+        array = np.full(10_000, number)
+        snapshots.save(number, array)
+        alive = weakref.ref(array)
+        del array
+        assert alive() is None
+    assert [snapshots.load(number)[0][0] for number in range(8, 0, -1)] == [*range(8, 0, -1)]

@@ -13,6 +13,7 @@ import torch
 from scipy.spatial.transform import Rotation
 
 from pipeline.contract import Context, Event, Metric, Points, Splats, Views
+from pipeline.storage.snapshots import Snapshots
 from stages.depth._growing_depth import select_views
 from stages.splat import _frozen, _seeding, _start, cpu
 from stages.splat._cpu import CpuBackend
@@ -215,3 +216,52 @@ def test_splats_that_do_not_fit_the_final_poses_are_replaced(grown: Any) -> None
     other = replace(room(), T_world_camera=room().T_world_camera[::-1].copy())
     splats = stage.process(other, points)
     assert np.array_equal(splats.means, train(other, points=points, steps=0)[0].means)
+
+
+def test_a_state_that_stays_is_trained_once_through_the_schedule(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_start, "MOMENT_S", 20)
+    monkeypatch.setattr(_start, "STEPS_A_VIEW", 6)
+    stage, events = cpu.Model(cpu.Config(gaussians=6000, largest_px=96)), list[Event]()
+    stage.open(Context(threads=1, report=events.append))
+    views, ticks = replace(select_views(room(), range(11)), growing=True), itertools.count()
+
+    def moment(views: Views, grown: Grown | None) -> tuple[bool, tuple[float, float], Grown]:
+        session = Session(stage, stage._backend, views, None, grown, ticks.__next__)
+        budget = session.trainer.budget
+        return session.run().improving, (budget.begin, budget.end), session.grown()
+
+    improving, part, grown = moment(views, None)
+    assert part == _start.MEANWHILE
+    first, parts = grown, []
+    while improving and len(parts) < 10:
+        improving, part, grown = moment(views, grown)
+        parts.append(part)
+    assert 66 <= grown.steps - first.steps < 66 + 20
+    assert (parts[0][0], parts[-1][1]) == _start.MEANWHILE
+    assert all(one[1] == pytest.approx(other[0]) for one, other in itertools.pairwise(parts))
+    assert grown.last_psnr[1] > first.last_psnr[1] + 1
+
+    # The next state begins the schedule again, and the curve stays level until it comes.
+    later = next(itertools.islice(ticks, 100, None))
+    more = replace(select_views(room(), range(12)), growing=True)
+    assert moment(more, grown)[:2] == (True, _start.MEANWHILE)
+    stage.close()
+    level = [event for event in events if isinstance(event, Metric) and event.at_s is not None][-2]
+    assert level.at_s > later
+    assert level.value == grown.last_psnr[1]
+
+
+def test_another_process_continues_from_a_snapshot(grown: Any, tmp_path: Path) -> None:
+    stage, _, points = grown
+    Snapshots(tmp_path).save(1, stage.snapshot())
+    assert stage.snapshot() is None, "not with every moment"
+    other = cpu.Model(stage.config)
+    other.open(Context(threads=1))
+    other.restore(Snapshots(tmp_path).load(1)[0])
+    assert other._grown.began == pytest.approx(stage._grown.began, abs=0.5)
+    splats, expected = (one.process(room(), points) for one in (other, stage))
+    other.close()
+    assert np.array_equal(splats.means, expected.means)
+    assert not np.array_equal(splats.means, train(room(), points=points, steps=40)[0].means)

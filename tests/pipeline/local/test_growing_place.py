@@ -1,0 +1,29 @@
+"""States of a camera's place in the local runner."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from pipeline.config import load
+from pipeline.contract import Source
+from pipeline.lifecycle import run
+from pipeline.telemetry import SilentListener
+from tests.support.on_ray import SCRIPTED, misbehaving
+
+
+@pytest.mark.parametrize("passes", [3, 10**9])
+def test_splats_get_a_state_again_until_a_newer_one_waits(
+    passes: int, short_film: Path, tmp_path: Path
+) -> None:
+    source, calls = Source(uri=str(short_film), shown="film", name="film"), tmp_path / "calls.txt"
+    words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
+    words += ("pose.model=growing", "splat.model=scripted", f"splat.calls={calls}")
+    with misbehaving():
+        config = load(file=SCRIPTED, overrides=(*words, f"splat.passes={passes}"), uri=source.uri)
+        run(source, config, tmp_path / "out", SilentListener())
+    states = [int(line) for line in calls.read_text().split()]
+    assert states == sorted(states)
+    assert len(set(states)) > 1
+    most = max(Counter(states).values())
+    assert most == 3 if passes == 3 else most > 3
