@@ -6,6 +6,8 @@ sample: {model: adaptive, max_fps: 10, clip_s: 0.4}
 # A quarter of the time; labels and masks of rendered scenes are still right.
 flow: {working_side: 320}
 action: {model: motion, lag_s: 0.4}
+# What never leaves, such as a fan, would never be reported, and its boxes would fill the memory.
+track: {longest_s: 300}
 embed: {model: appearance, fps: 1}
 keyframe: {model: parallax, max_keyframes: 160, max_memory_mb: 300, spacing_s: 0.25}
 pose: {model: odometry, growth: 1, refine: true}

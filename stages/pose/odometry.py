@@ -109,7 +109,7 @@ class Model(colmap.Model):
         count, first = model.num_reg_images(), min(model.reg_image_ids())
         last, last_first = self._passed_on
         if first != last_first:
-            last = EARLIEST // 2
+            last = EARLIEST // 2 if self.config.growth >= EXACT else 0
         grown = (count, first) != self._passed_on and count >= self.config.growth * last
         if grown:
             self._passed_on = count, first

@@ -32,6 +32,9 @@ class Config(Options):
     patience_s: float = Field(
         1.0, ge=0, le=60, description="a thing that was not seen for so long is gone, s"
     )
+    longest_s: float | None = Field(
+        None, gt=0, description="a track ends after this time, and a new one follows it, s"
+    )
 
 
 class Model(Stage[Config]):
@@ -65,9 +68,8 @@ class Model(Stage[Config]):
             self._last_index = int(frames.index[t])
             now = int(frames.pts_ns[t])
             self._follow(_observations(masks, t), self._last_index, now)
-            late = now - round(self.config.patience_s * 1e9)
-            finished += [track for track in self._tracks if track.last_ns < late]
-            self._tracks = [track for track in self._tracks if track.last_ns >= late]
+            finished += [track for track in self._tracks if self._ended(track, now)]
+            self._tracks = [track for track in self._tracks if not self._ended(track, now)]
         return self._message(finished)
 
     def finish(self) -> Tracks | None:
@@ -89,6 +91,12 @@ class Model(Stage[Config]):
         self._tracks = [ObjectTrack.restored(track) for track in state["things"]]
         self._confirmed, self._reported, self._shot, self._last_index = state["numbers"]
         self._model = state["model"]
+
+    def _ended(self, track: ObjectTrack, now: int) -> bool:
+        longest_s = self.config.longest_s
+        if longest_s is not None and now - track.first_ns >= round(longest_s * 1e9):
+            return True
+        return now - track.last_ns > round(self.config.patience_s * 1e9)
 
     def _follow(self, observations: list[Observation], index: int, now: int) -> None:
         fresh = set(range(len(observations)))
