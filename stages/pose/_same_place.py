@@ -28,6 +28,10 @@ FOUND = 0.25
 """Share of the surroundings that must be found in the images of the other group. Measured in
 parts of one rendered room: 0.55 to 0.97, of real clips: 0.67 to 0.82; in rooms that hold the same
 thing: 0.01 to 0.05, though it was up to a third of the predicted surface."""
+FOUND_IN_ONE = 0.4
+"""The same for a single image after a cut or a loss. Measured: 0.5 to 1 in real and rendered videos
+of one place, less than `FOUND` in 2 of 16 photos taken far apart; 0 to 0.35 in rooms that hold the
+same thing. A refusal costs little: the next image is tried, and places are joined later."""
 LEAST_CELLS = 8
 """Minimum size of the predicted surroundings, in cells, to tell two places apart."""
 
@@ -55,14 +59,10 @@ def show_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes, second:
 
 
 def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:
-    """Return whether the image of a keyframe with a pose lacks what the others predict for it.
-
-    Measured share that is found: 0.56 to 1 in real videos of one place, and less than `FOUND` in 2
-    of 16 photos taken far apart; 0 to 0.35 in rendered rooms that hold the same thing.
-    """
+    """Return whether the image of a keyframe with a pose lacks what the others predict for it."""
     posed = PosedImages.of(model, keyframes)
     found = posed.found_around(posed.keyframe != row, posed.keyframe == row)
-    return _contradicts(found)
+    return _contradicts(found, FOUND_IN_ONE)
 
 
 def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Array]:
@@ -100,8 +100,8 @@ def _unbroken(common: Array, shot: Array) -> Array:
     return np.concatenate([[0], np.cumsum(~linked | (np.diff(shot) != 0))])
 
 
-def _contradicts(found: Array) -> bool:
-    return len(found) >= LEAST_CELLS and bool(found.mean() < FOUND)
+def _contradicts(found: Array, least: float = FOUND) -> bool:
+    return len(found) >= LEAST_CELLS and bool(found.mean() < least)
 
 
 def _found(posed: PosedImages, one: Array, other: Array) -> Array:

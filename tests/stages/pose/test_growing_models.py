@@ -119,6 +119,21 @@ def test_a_room_with_the_same_thing_is_another_place(thing: str) -> None:
     assert found == [list(range(1, 9)), list(range(9, 17))]
 
 
+@pytest.mark.slow
+def test_a_third_of_the_surroundings_is_not_enough_to_continue_a_place() -> None:
+    """In this pair of rooms, so much of them looks alike by chance."""
+    rng = np.random.default_rng([1, 14])
+    yaw, away_m = rng.uniform(-0.7, 0.7), rng.uniform(1.0, 1.5)
+    films = [arc(seed, views=14, sweep_rad=1.3, width=320, height=180) for seed in (1, 2)]
+    images = np.concatenate([film_with(film, "cube", 1, away_m=away_m, yaw=yaw) for film in films])
+    both = replace(keyframes_with(images[:15]), shot=(np.arange(15) == 14).astype(np.int32))
+    models = GrowingModels(
+        features=600, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
+    )
+    models.add(both)
+    assert len(poses(models)) == 14
+
+
 def test_the_first_keyframe_after_a_cut_continues_its_place(keyframes: Keyframes) -> None:
     cut = replace(some_of(keyframes, range(9)), shot=(np.arange(9) == 8).astype(np.int32))
     assert len(poses(grown(cut))) == 9

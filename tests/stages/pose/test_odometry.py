@@ -45,9 +45,9 @@ def error_percent(views: Views, film: Truth) -> float:
 def test_a_place_grows_in_one_world(film: Truth, keyframes: Keyframes) -> None:
     """Measured: 0.10 to 0.36 % of the path while it grows, 0.03 % once refined."""
     model = opened()
-    assert model.process(so_far(keyframes, 5)) is None
+    assert model.process(so_far(keyframes, 4)) is None
     before = None
-    for count in (9, 12, VIEWS):
+    for count in (5, 9, 12, VIEWS):
         views = model.process(so_far(keyframes, count))
         assert isinstance(views, Views)
         assert views.growing

@@ -269,6 +269,15 @@ def test_things_are_followed_through_clips_and_end_with_their_shot() -> None:
     assert set(tracks.model) == {"segment/detection"}
 
 
+def test_a_thing_that_stays_is_reported_in_parts() -> None:
+    first, *later = run_tracker([], longest_s=0.5)
+    assert (first.end_ns == 5 * 10**8).all(), "with the clip in which the time is over"
+    tracks = Tracks.concat([first, *later])
+    dog = tracks.track[np.array(tracks.label) == "dog"]
+    assert len(dog) == 3
+    assert tracks.observed_index[np.isin(tracks.observed_track, dog)].tolist() == [*range(18)]
+
+
 def test_masks_tell_apart_what_boxes_cannot() -> None:
     """Two things whose boxes are the same: each lies along one diagonal."""
     stage = opened("track", "overlap", min_seen=2)
