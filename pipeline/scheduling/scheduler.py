@@ -332,10 +332,11 @@ class Scheduler:
             if task.item is not None:
                 dataflow.persisted(task.item)
         elif task.kind == "grow":
-            if isinstance(outcome, Processed) and outcome.snapshot_saved:
-                stage.snapshot = task.place + 1
-            if isinstance(outcome, Processed) and outcome.improving:
-                dataflow.growing.repeat(task)
+            if isinstance(outcome, Processed):
+                if outcome.snapshot_saved:
+                    stage.snapshot = task.place + 1
+                if outcome.improving:
+                    dataflow.growing.repeat(task)
             dataflow.grown(task, outputs)
         else:
             self._count(task, result, again=again)

@@ -220,7 +220,7 @@ class StageHost:
                 if self._own:
                     self._collect_events(request, messages)
                 return messages, Processed(
-                    snapshot_saved=bool(self._own) and self._save(request),
+                    snapshot_saved=self._own and self._save(request),
                     growing=any(getattr(message, "growing", False) for message in messages),
                     improving=any(getattr(message, "improving", False) for message in messages),
                 )

@@ -68,8 +68,9 @@ class Model(Stage[Config]):
             self._last_index = int(frames.index[t])
             now = int(frames.pts_ns[t])
             self._follow(_observations(masks, t), self._last_index, now)
-            finished += [track for track in self._tracks if self._ended(track, now)]
-            self._tracks = [track for track in self._tracks if not self._ended(track, now)]
+            ended = [track for track in self._tracks if self._ended(track, now)]
+            self._tracks = [track for track in self._tracks if track not in ended]
+            finished += ended
         return self._message(finished)
 
     def finish(self) -> Tracks | None:
