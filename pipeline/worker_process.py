@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -36,6 +37,8 @@ class WorkerProcess:
     def last_line(self) -> str:
         """Return the last line that it printed, or an empty string."""
         lines = os.pread(self.log, 2**20, 0).decode(errors="replace").strip().splitlines()
+        # What COLMAP logs as information is no reason for a failure.
+        lines = [line for line in lines if not re.match(r"I\d{8} ", line)]
         return lines[-1] if lines else ""
 
     def end(self) -> None:

@@ -90,7 +90,7 @@ def adjust(
 
 def loss_scale_px(model: pycolmap.Reconstruction) -> float:
     """Return the scale of the robust loss that suits the errors of a model."""
-    median_px = np.median([point.error for point in model.points3D.values()])
+    median_px = np.median([point.error for point in model.points3D.values()] or [np.inf])
     return float(np.clip(MEDIANS * median_px, *LOSS_SCALE_PX))
 
 
@@ -131,7 +131,7 @@ def solve(
     converged: float = CONVERGED,
     steady: float = 0.0,
 ) -> float:
-    """Adjust a model in place and return the remaining loss.
+    """Adjust a model in place and return the remaining loss; infinite if it has no points.
 
     Args:
         model: Poses, points, intrinsics and observations.
@@ -142,6 +142,8 @@ def solve(
         converged: Relative decrease of the loss per iteration below which the adjustment ends.
         steady: Relative change of the parameters per iteration below which it ends as well.
     """
+    if not model.num_points3D():
+        return np.inf
     options = pycolmap.BundleAdjustmentOptions()
     options.print_summary = False
     options.refine_focal_length = refine_intrinsics

@@ -11,9 +11,17 @@ from pipeline.errors import later
 
 pycolmap = later("pycolmap")
 
-__all__ = ["ColmapStage"]
+__all__ = ["ColmapStage", "silence_colmap"]
 
 C = TypeVar("C", bound=Options)
+
+
+def silence_colmap() -> None:
+    """Let COLMAP log fatal errors only, and to no file."""
+    log = pycolmap.logging
+    log.minloglevel = 3
+    for level in (log.INFO, log.WARNING, log.ERROR):
+        log.set_log_destination(level, "")
 
 
 class ColmapStage(Stage[C]):
@@ -26,5 +34,5 @@ class ColmapStage(Stage[C]):
         """Set the number of threads and the seed, and silence COLMAP's log."""
         super().open(context)
         cv2.setNumThreads(context.threads)
-        pycolmap.logging.minloglevel = 3
+        silence_colmap()
         pycolmap.set_random_seed(context.seed)

@@ -10,29 +10,26 @@ from __future__ import annotations
 
 from collections import Counter
 from copy import copy
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
-from stages._geometry.transforms import invert
 from stages.pose._adjustment import (
     CONVERGED,
-    LOSS_SCALE_PX,
     ROUGHLY_CONVERGED,
-    STEADY,
-    loss_scale_px,
-    solve,
 )
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features, match
 from stages.pose._front_end import COARSE, SiftFrontEnd
-from stages.pose._joining import similarity
+from stages.pose._growing_place import GrowingPlace
+from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
+from stages.pose._loops import RECENT, drifted_loop, early_end, plausible
 from stages.pose._mapping import (
     GROWN,
     Mapper,
@@ -42,10 +39,10 @@ from stages.pose._mapping import (
     triangulate,
 )
 from stages.pose._matching import COARSE_MATCHES, LOOPS, Pair, verify
-from stages.pose._model_arrays import poses_of
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._places import select
+from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._refinement import SmoothedImages, refine_observations
 from stages.pose._same_place import show_one_place, shows_another_place
 from stages.pose._views import views_from
@@ -70,29 +67,22 @@ FIRST_SHARE = 0.75
 RETRIED = 10
 """Number of earlier keyframes that a new one may bring into the model."""
 LOOP = 16
-"""Distance of two matching keyframes from which they close a loop."""
+"""Distance of two matching keyframes from which the camera has come back."""
 LEAST_COMMON = 2
 """Minimum number of keyframes of one place that must fit into another model to join them."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
 focal length 1 % off instead of 17 %, in 0.4 s."""
-BENT = 1.001
-"""Factor on the loss from which a lens has distortion. Measured on a rendered arc, 9 to 27 images:
-1.0002 without, 1.002 to 1.01 with a coefficient of 0.02 or more."""
-ENOUGH = 12
-"""Number of images that decide it."""
-LEAST_BENT, MOST_PINCUSHION = 0.012, 0.1
-"""Smallest magnitude and largest value of a coefficient that fewer images are believed. Measured on
-rendered films without distortion: up to 0.009, and once 0.19, with a focal length 20 % too long."""
 YOUNG = 16
 """Number of images below which focal length and depth may still be wrong: each new one is
 adjusted together with all others."""
 REFINED_SHARE = 0.1
 """Share by which a model grows after a loop before it is refined as a whole. Measured on a
 walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
-SETTLING = 7
-"""Maximum number of iterations after each of the first keyframes."""
+MEANWHILE = 0.04
+"""Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
+takes 5 ms an image, and so an eighth of a second for each new one."""
 MOST_COMPARED = 32
 """Number of distant keyframes that each new one is compared with."""
 
@@ -103,32 +93,6 @@ SCALE = 0.5
 trajectory error of 0.04 % of the path, 0.35 and 0.02 % at full size; after the final refinement
 0.007 and 0.004 %. Such features are twice as large, and so are the patches that refine them.
 Measured on 11 beginnings of rendered films: focal lengths 0.28 instead of 0.46 % off."""
-
-
-@dataclass
-class _Place:
-    """A model; image id i + 1 is keyframe i."""
-
-    model: pycolmap.Reconstruction
-    refined_at: int
-    """Number of images when all of them were refined together."""
-    converged_at: int = 0
-    """Number of images when it was refined until it converged."""
-    loop: bool = False
-    """Whether a loop was closed since it was refined."""
-    bent: bool = False
-    """Whether the lens has distortion."""
-    judged_at: int = 0
-    """Number of images that decided it."""
-    loss_scale_px: float = LOSS_SCALE_PX[1]
-    """Scale of the robust loss that suits the errors of the observations."""
-    refined: dict[int, Array] = field(default_factory=dict[int, Array])
-    """Keypoints whose position was refined, by image."""
-
-    @property
-    def rows(self) -> Array:
-        """Keyframes with a pose, ascending."""
-        return np.array(sorted(self.model.reg_image_ids()), np.int64) - 1
 
 
 class GrowingModels:
@@ -160,7 +124,7 @@ class GrowingModels:
         self._refines = True
         self._index: Array = np.zeros(0, np.int64)
         self._lenses = Lenses()
-        self._places: list[_Place] = []
+        self._places: list[GrowingPlace] = []
         """The last one is where the camera is."""
         self._tried_at = self._tried_join_at = 0
         self._smooth = SmoothedImages()
@@ -169,6 +133,8 @@ class GrowingModels:
         """Features of each keyframe."""
         self.pairs: list[Pair] = []
         """Verified matches."""
+        self.twins: tuple[int, int] | None = None
+        """Times of the first two keyframes that look the same but are too far apart for it, ns."""
 
     @property
     def here(self) -> pycolmap.Reconstruction | None:
@@ -198,13 +164,15 @@ class GrowingModels:
             self._restore(self._snapshot, keyframes)
             self._snapshot = None
         new = self._take_over(keyframes)
-        if not len(new):
-            return
-        self._match(keyframes, new)
+        if len(new):
+            self._match(keyframes, new)
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
             if known and len(self._places) > 1:
                 self._join(keyframes, row)
+        if not keyframes.growing:
+            for place in self._places:
+                self._apply_adjustment(place, keyframes, len(self._index) - 1)
 
     def refine(self, keyframes: Keyframes) -> None:
         """Refine each model as a whole."""
@@ -228,7 +196,9 @@ class GrowingModels:
             "lenses": self._lenses.snapshot(),
             "places": [
                 [
-                    *(place.rows, _poses(place.model), place.refined_at),
+                    *(place.rows, place.T_camera_world),
+                    # An adjustment that was not applied is repeated.
+                    place.refined_at if place.adjustment is None else 0,
                     *(place.converged_at, place.loop, place.bent, place.judged_at),
                 ]
                 for place in self._places
@@ -250,7 +220,7 @@ class GrowingModels:
         self._tried_at, self._tried_join_at = state["tried"]
         some = select(keyframes, np.isin(keyframes.index, self._index))
         self._places = [
-            _Place(self._model(some, rows, poses), *others)
+            GrowingPlace(self._model(some, rows, poses), *others)
             for rows, poses, *others in state["places"]
         ]
 
@@ -288,14 +258,19 @@ class GrowingModels:
         self.features += [Features.none()] * (len(number) - len(self.features))
         return new
 
-    def _moved(self, keyframes: Keyframes, place: _Place, now: list[int]) -> _Place | None:
+    def _moved(
+        self, keyframes: Keyframes, place: GrowingPlace, now: list[int]
+    ) -> GrowingPlace | None:
         """Return a place with the keyframes that are left of it; None if these are too few."""
         rows = np.array([now[row] for row in place.rows])
         left = rows >= 0
         if left.sum() < 2:
             return None
-        model = self._model(keyframes, rows[left], _poses(place.model)[left])
-        return replace(place, model=model, refined_at=min(place.refined_at, int(left.sum())))
+        if place.adjustment is not None:
+            place.adjustment.apply(place.model)
+        model = self._model(keyframes, rows[left], place.T_camera_world[left])
+        refined_at = min(place.refined_at, int(left.sum()))
+        return replace(place, model=model, refined_at=refined_at, adjustment=None)
 
     def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
         """Return the model that the matches and these poses determine."""
@@ -345,37 +320,94 @@ class GrowingModels:
         for count, place in sorted(found, key=lambda one: -one[0]):
             if not count:
                 return False
-            goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
-            if not goes_on and not self._returns_to(place, keyframes, pairs, row):
-                continue
-            mapper = self._mapper(place, keyframes, pairs)
-            young = self._exact and place.model.num_reg_images() + 1 < YOUNG
-            if not mapper.register(row + 1, adjust=not young):
-                mapper.close()
-                continue
-            posed = {one for some in self._places for one in some.rows.tolist()}
-            for other in sorted(partners):
-                if other not in posed and row - RETRIED <= other < row:
-                    mapper.register(other + 1)
-            mapper.close()
-            self._places.remove(place)
-            self._places.append(place)
-            place.loop |= self._revisits(row) and not self._revisits(row - 1)
-            share = REFINED_SHARE if place.loop else GROWN - 1
-            if young:
-                place.refined_at = place.model.num_reg_images()
-            elif place.model.num_reg_images() >= (1 + share) * place.refined_at:
-                self._refine(place, keyframes, row)
-            if self._exact:
-                self._settle(place, keyframes)
-            self._lenses.update(place.model)
-            return True
+            if self._register_in(place, keyframes, pairs, row):
+                self._places.remove(place)
+                self._places.append(place)
+                self._lenses.update(place.model)
+                return True
         return False
 
-    def _returns_to(self, place: _Place, keyframes: Keyframes, pairs: list[Pair], row: int) -> bool:
-        """Return whether a keyframe after a cut or a loss shows a place, not just a thing in it."""
-        model = copy(place.model)
-        mapper = self._mapper(_Place(model, 0), keyframes, pairs)
+    def _register_in(
+        self, place: GrowingPlace, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> bool:
+        """Add a keyframe to one place; return whether that was possible."""
+        count = place.model.num_reg_images() + 1
+        if count >= (1 + MEANWHILE) * place.refined_at:
+            self._apply_adjustment(place, keyframes, row - 1)
+        closed = False
+        if loop := self._drifted_loop(place, keyframes, row):
+            closed = self._close(place, keyframes, loop, row)
+            if not closed:
+                # These would make the trajectory jump.
+                pairs = [pair for pair in pairs if pair.j != row or row - pair.i <= RECENT]
+        goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
+        if not (goes_on or closed or self._returns_to(copy(place.model), keyframes, pairs, row)):
+            return False
+        mapper = self._mapper(place, keyframes, pairs)
+        young = self._exact and count < YOUNG
+        if not mapper.register(row + 1, adjust=not young):
+            mapper.close()
+            return False
+        posed = {one for some in self._places for one in some.rows.tolist()}
+        for other in sorted(self._partners(row)):
+            if other not in posed and row - RETRIED <= other < row:
+                mapper.register(other + 1)
+        mapper.close()
+        place.loop |= self._revisits(row) and not self._revisits(row - 1)
+        share = REFINED_SHARE if place.loop else GROWN - 1
+        count = place.model.num_reg_images()
+        if young:
+            place.refined_at = count
+        elif closed or count >= (1 + share) * place.refined_at:
+            self._refine(place, keyframes, row, background=count > SMALL)
+        if self._exact:
+            self._settle(place, keyframes)
+        return True
+
+    def _drifted_loop(self, place: GrowingPlace, keyframes: Keyframes, row: int) -> Loop | None:
+        """Return the loop that a keyframe closes, if its ends disagree."""
+        posed, shot = set(place.rows.tolist()), keyframes.shot
+        pairs = [
+            pair
+            for pair in self.pairs
+            if pair.j == row
+            and pair.i in posed
+            and (row - pair.i > RECENT or shot[pair.i] == shot[row])
+        ]
+        if not any(row - pair.i > RECENT for pair in pairs):
+            return None
+        camera = self._lenses.of(keyframes)[row]
+        return drifted_loop(place.model, pairs, self.features[row].xy, camera, seed=self._seed)
+
+    def _close(self, place: GrowingPlace, keyframes: Keyframes, loop: Loop, row: int) -> bool:
+        """Close a loop if the images confirm it; return whether they do."""
+        to_early = [pair for pair in self.pairs if pair.j == row and pair.i + 1 in loop.early]
+
+        def confirmed() -> bool:
+            early = early_end(place.model, loop, self._overlap)
+            return self._returns_to(early, keyframes, to_early, row)
+
+        if not plausible(place.model, loop):
+            if self.twins is None and confirmed():
+                self.twins = int(keyframes.pts_ns[loop.early[0] - 1]), int(keyframes.pts_ns[row])
+            # They would make the finished model look doubtful.
+            self.pairs = [p for p in self.pairs if p.j != row or p.i + 1 not in loop.early]
+            return False
+        if not confirmed():
+            return False
+        # Its result would undo this.
+        place.adjustment = None
+        close_loop(place.model, loop)
+        return True
+
+    def _returns_to(
+        self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> bool:
+        """Return whether a keyframe shows the place of a model, not just a thing in it.
+
+        The model is modified.
+        """
+        mapper = self._mapper(GrowingPlace(model, 0), keyframes, pairs)
         posed = mapper.locate(row + 1)
         mapper.close()
         return posed and not shows_another_place(model, keyframes, row)
@@ -391,7 +423,7 @@ class GrowingModels:
     def _pairs_until(self, row: int) -> list[Pair]:
         return [pair for pair in self.pairs if pair.j <= row]
 
-    def _mapper(self, place: _Place, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
+    def _mapper(self, place: GrowingPlace, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
         return Mapper(
             place.model,
             fill_cache(self.features, self._lenses.of(keyframes), pairs),
@@ -401,67 +433,50 @@ class GrowingModels:
             triangulated=lambda: self._exact and self._refine_observations(place, keyframes),
         )
 
-    def _refine(self, place: _Place, keyframes: Keyframes, row: int) -> None:
+    def _refine(
+        self, place: GrowingPlace, keyframes: Keyframes, row: int, *, background: bool = False
+    ) -> None:
         """Refine a model as a whole, with the matches up to a keyframe."""
+        self._apply_adjustment(place, keyframes, row)
         mapper = self._mapper(place, keyframes, self._pairs_until(row))
-        mapper.refine()
+        if background:
+            place.adjustment = mapper.refine_in_background()
+        else:
+            mapper.refine()
         mapper.close()
         place.refined_at, place.loop = place.model.num_reg_images(), False
 
-    def _refine_observations(self, place: _Place, keyframes: Keyframes) -> float:
+    def _apply_adjustment(self, place: GrowingPlace, keyframes: Keyframes, row: int) -> None:
+        """Take over the result of an adjustment in the background, if there is one."""
+        if place.adjustment is None:
+            return
+        place.adjustment.apply(place.model)
+        place.adjustment = None
+        self._lenses.update(place.model)
+        mapper = self._mapper(place, keyframes, self._pairs_until(row))
+        mapper.tidy()
+        mapper.close()
+
+    def _refine_observations(self, place: GrowingPlace, keyframes: Keyframes) -> float:
         radius = round(RADIUS_PX / _scale(keyframes))
         return refine_observations(
             place.model, keyframes.images, place.refined, self._smooth, radius
         )
 
-    def _settle(self, place: _Place, keyframes: Keyframes) -> None:
+    def _settle(self, place: GrowingPlace, keyframes: Keyframes) -> None:
         """Refine what a new keyframe changes in a model that is still small."""
         count = place.model.num_reg_images()
         if GROWN * place.converged_at <= count <= SMALL:
             self._converge(place, keyframes, ROUGHLY_CONVERGED)
         elif count < YOUNG:
-            solve(
-                place.model,
-                place.loss_scale_px,
-                SETTLING,
-                refine_intrinsics=self._refines,
-                refine_distortion=place.bent,
-            )
+            place.settle(refine_intrinsics=self._refines)
 
-    def _converge(self, place: _Place, keyframes: Keyframes, converged: float = CONVERGED) -> None:
-        """Finish what the mapper's few iterations leave: wrong focal length and depth.
-
-        A lens counts as free of distortion unless the images contradict it: few images hardly
-        determine both distortion and focal length.
-        """
-        place.converged_at = place.model.num_reg_images()
-        if place.converged_at <= SMALL:
+    def _converge(
+        self, place: GrowingPlace, keyframes: Keyframes, converged: float = CONVERGED
+    ) -> None:
+        if place.model.num_reg_images() <= SMALL:
             self._refine_observations(place, keyframes)
-        place.model.update_point_3d_errors()
-        place.loss_scale_px = loss_scale_px(place.model)
-        count = place.converged_at
-        undecided = not place.bent and 2 * place.judged_at <= count and place.judged_at < ENOUGH
-
-        def solved(model: pycolmap.Reconstruction, converged: float, *, bent: bool) -> float:
-            return solve(
-                model,
-                place.loss_scale_px,
-                refine_intrinsics=self._refines,
-                refine_distortion=bent,
-                converged=converged,
-                steady=STEADY,
-            )
-
-        loss = solved(place.model, converged, bent=place.bent)
-        if undecided:
-            other = copy(place.model)
-            better = loss > BENT * solved(other, ROUGHLY_CONVERGED, bent=True)
-            place.bent = better and (count >= ENOUGH or _credible(other))
-            place.judged_at = count
-            if place.bent:
-                solved(other, converged, bent=True)
-                place.model = other
-        place.loss_scale_px = loss_scale_px(place.model)
+        place.converge(converged, refine_intrinsics=self._refines)
 
     def _last_posed(self) -> int:
         return max((int(place.rows.max()) for place in self._places), default=-1)
@@ -488,7 +503,7 @@ class GrowingModels:
         if place is None:
             return False
         views = views_from(place.model, keyframes, scale="arbitrary", normalize=True)
-        _move_to(place.model, views.T_world_camera)
+        place.move_to(views.T_world_camera)
         self._places.append(place)
         self._lenses.update(place.model)
         self._tried_join_at = 0
@@ -496,7 +511,7 @@ class GrowingModels:
 
     def _begun(
         self, keyframes: Keyframes, pairs: list[Pair], least: int, *, sure: bool
-    ) -> _Place | None:
+    ) -> GrowingPlace | None:
         """Return a place of at least so many images; None if there is none.
 
         If it must be `sure`, only one that the matches do not contradict.
@@ -506,7 +521,7 @@ class GrowingModels:
         the matches contradict the first model.
         """
         known = keyframes.intrinsics is not None or bool(self._places)
-        found: dict[float, _Place] = {}
+        found: dict[float, GrowingPlace] = {}
         for guess in FOCAL_GUESSES[: 1 if known or sure else None]:
             models = map_incrementally(
                 fill_database(self.features, self._lenses.of(keyframes, guess), pairs),
@@ -518,8 +533,11 @@ class GrowingModels:
                 refine_distortion=False,
             )
             if models and models[0].num_reg_images() >= least:
-                place = _Place(models[0], models[0].num_reg_images())
+                place = GrowingPlace(models[0], models[0].num_reg_images())
                 self._converge(place, keyframes)
+                if not place.model.num_points3D():
+                    # They have all ended up behind the cameras.
+                    continue
                 verdict = agreement(posed_features(place.model), pairs)
                 if not verdict.doubtful:
                     return place
@@ -543,8 +561,8 @@ class GrowingModels:
                 return
 
     def _joined(
-        self, keyframes: Keyframes, larger: _Place, smaller: _Place, row: int
-    ) -> _Place | None:
+        self, keyframes: Keyframes, larger: GrowingPlace, smaller: GrowingPlace, row: int
+    ) -> GrowingPlace | None:
         """Return one place with the keyframes of both; None if they are two.
 
         Each may know what the other only glimpsed, as through a door: so keyframes of one are added
@@ -553,30 +571,30 @@ class GrowingModels:
         to_larger = None
         for extended, other in ((smaller, larger), (larger, smaller)):
             model = copy(extended.model)
-            mapper = self._mapper(_Place(model, 0), keyframes, self._pairs_until(row))
+            mapper = self._mapper(GrowingPlace(model, 0), keyframes, self._pairs_until(row))
             matches = self._matches(extended, other)
             common = sum(mapper.register(one + 1) for one, _ in matches.most_common(RETRIED))
             mapper.close()
             if common < LEAST_COMMON:
                 continue
-            found = _common_world(model, other.model, self._seed)
+            found = common_world(model, other.model, self._seed)
             if found is not None:
                 to_larger = found if other is larger else found.inverse()
                 break
         if to_larger is None:
             return None
-        moved = copy(smaller.model)
-        moved.transform(to_larger)
+        moved = GrowingPlace(copy(smaller.model), 0)
+        moved.model.transform(to_larger)
         rows = np.concatenate([larger.rows, smaller.rows])
         order = np.argsort(rows)
-        poses = np.concatenate([_poses(larger.model), _poses(moved)])[order]
-        both = _Place(self._model(keyframes, rows[order], poses), len(rows))
+        poses = np.concatenate([larger.T_camera_world, moved.T_camera_world])[order]
+        both = GrowingPlace(self._model(keyframes, rows[order], poses), len(rows))
         both.bent, both.judged_at = larger.bent, larger.judged_at
         self._refine(both, keyframes, row)
         second = np.isin(np.arange(len(self._index)), smaller.rows)
         return both if show_one_place(both.model, keyframes, second) else None
 
-    def _matches(self, one: _Place, other: _Place) -> Counter[int]:
+    def _matches(self, one: GrowingPlace, other: GrowingPlace) -> Counter[int]:
         """Return how well keyframes of the second place match the first one."""
         rows, others = set(one.rows.tolist()), set(other.rows.tolist())
         matches: Counter[int] = Counter()
@@ -590,43 +608,3 @@ class GrowingModels:
 def _scale(keyframes: Keyframes) -> float:
     """Return the size at which features are extracted, relative to the images."""
     return SCALE if max(keyframes.images.shape[1:3]) >= LARGE_PX else 1
-
-
-def _credible(model: pycolmap.Reconstruction) -> bool:
-    """Return whether the distortion of a model of few images is likely to be real."""
-    radial = [one.params[i] for one in model.cameras.values() for i in one.extra_params_idxs()]
-    return any(abs(k) >= LEAST_BENT and k <= MOST_PINCUSHION for k in radial)
-
-
-def _common_world(one: pycolmap.Reconstruction, other: pycolmap.Reconstruction, seed: int) -> Any:
-    """Return the similarity from the world of one model to the other's; None if there is none.
-
-    Both hold some of the same images, whose keypoints have points in either.
-    """
-    pairs: dict[tuple[int, int], float] = {}
-    for image_id in set(one.reg_image_ids()) & set(other.reg_image_ids()):
-        here, there = one.image(image_id), other.image(image_id)
-        pose = there.cam_from_world()
-        for a, b in zip(here.points2D, there.points2D, strict=True):
-            if a.has_point3D() and b.has_point3D():
-                depth = (pose * other.points3D[b.point3D_id].xyz)[2]
-                pairs[a.point3D_id, b.point3D_id] = float(depth)
-    source = np.array([one.points3D[a].xyz for a, _ in pairs])
-    target = np.array([other.points3D[b].xyz for _, b in pairs])
-    return similarity(source, target, np.array([*pairs.values()]), seed=seed)
-
-
-def _poses(model: pycolmap.Reconstruction) -> Array:
-    """Return the poses of the images of a model, world to camera, float64 [V, 4, 4]."""
-    return poses_of(model.image(i) for i in sorted(model.reg_image_ids()))
-
-
-def _move_to(model: pycolmap.Reconstruction, T_world_camera: Array) -> None:
-    """Move a model to the world in which its cameras have these poses [V, 4, 4]."""
-    now = invert(_poses(model))
-    # Not a fit of the centers, which may lie on a line.
-    R = T_world_camera[0, :3, :3] @ now[0, :3, :3].T
-    apart = [np.linalg.norm(T[:, :3, 3] - T[0, :3, 3], axis=1).max() for T in (now, T_world_camera)]
-    scale = apart[1] / apart[0]
-    t = T_world_camera[0, :3, 3] - scale * R @ now[0, :3, 3]
-    model.transform(pycolmap.Sim3d(scale, pycolmap.Rotation3d(R), t))

@@ -20,7 +20,14 @@ from stages.pose._matching import COARSE, Pair
 
 pycolmap = later("pycolmap")
 
-__all__ = ["PosedKeyframes", "in_one_world", "pairs_to_join", "similarity", "triangulated"]
+__all__ = [
+    "PosedKeyframes",
+    "common_world",
+    "in_one_world",
+    "pairs_to_join",
+    "similarity",
+    "triangulated",
+]
 
 PARTNERS = 5
 """Number of images of the other model that each image is matched to."""
@@ -140,6 +147,24 @@ def similarity(source: Array, target: Array, depth: Array, *, seed: int) -> Any:
     options.random_seed = seed
     found = pycolmap.estimate_sim3d_robust(source, target, options)
     return None if found is None or found["num_inliers"] < LEAST_POINTS else found["tgt_from_src"]
+
+
+def common_world(one: pycolmap.Reconstruction, other: pycolmap.Reconstruction, seed: int) -> Any:
+    """Return the similarity from the world of one model to the other's; None if there is none.
+
+    Both hold some of the same images, whose keypoints have points in either.
+    """
+    pairs: dict[tuple[int, int], float] = {}
+    for image_id in set(one.reg_image_ids()) & set(other.reg_image_ids()):
+        here, there = one.image(image_id), other.image(image_id)
+        pose = there.cam_from_world()
+        for a, b in zip(here.points2D, there.points2D, strict=True):
+            if a.has_point3D() and b.has_point3D():
+                depth = (pose * other.points3D[b.point3D_id].xyz)[2]
+                pairs[a.point3D_id, b.point3D_id] = float(depth)
+    source = np.array([one.points3D[a].xyz for a, _ in pairs])
+    target = np.array([other.points3D[b].xyz for _, b in pairs])
+    return similarity(source, target, np.array([*pairs.values()]), seed=seed)
 
 
 def triangulated(

@@ -8,6 +8,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
+from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
 from stages.pose._matching import Pair
 
@@ -15,6 +16,9 @@ pycolmap = later("pycolmap")
 
 __all__ = [
     "GROWN",
+    "MAX_DISTORTION",
+    "POSE_ERROR_PX",
+    "POSE_INLIERS",
     "Mapper",
     "fill_cache",
     "fill_database",
@@ -239,6 +243,20 @@ class Mapper:
             self._triangulation,
             normalize_reconstruction=False,
         )
+        self._mapper.clear_modified_points3D()
+
+    def refine_in_background(self) -> BackgroundAdjustment:
+        """Begin what `refine` does; `tidy` ends it, once the result was applied."""
+        self._mapper.complete_and_merge_tracks(self._triangulation)
+        self._mapper.retriangulate(self._triangulation)
+        self._mapper.clear_modified_points3D()
+        options = self._robust(self._options.get_global_bundle_adjustment())
+        return BackgroundAdjustment(self._mapper.reconstruction, options)
+
+    def tidy(self) -> None:
+        """Merge the points that agree after an adjustment, and remove those that do not fit."""
+        self._mapper.complete_and_merge_tracks(self._triangulation)
+        self._mapper.filter_points(self._mapping)
         self._mapper.clear_modified_points3D()
 
     def _robust(

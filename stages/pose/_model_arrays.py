@@ -49,6 +49,8 @@ class ModelArrays:
     """float64 [N, 2] px for each image: all its keypoints."""
     point: list[Array]
     """int64 [N] for each image: row of `points` that each keypoint observes, or -1."""
+    point_id: Array
+    """int64 [P]."""
     points: Array
     """float64 [P, 3], world coordinates."""
     error_px: Array
@@ -79,6 +81,7 @@ class ModelArrays:
             image_id=np.array(list(keypoints), np.int64),
             xy=[np.ascontiguousarray(some["xy"]) for some in keypoints.values()],
             point=[row[some["point"]] for some in keypoints.values()],
+            point_id=np.ascontiguousarray(known["id"]),
             points=np.ascontiguousarray(known["xyz"]),
             error_px=np.ascontiguousarray(known["error"]),
         )

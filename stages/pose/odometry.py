@@ -68,6 +68,7 @@ class Config(colmap.Config):
 class Model(colmap.Model):
     """Incremental structure from motion on growing keyframes."""
 
+    version = 6
     grows: ClassVar[bool] = True
 
     def open(self, context: Context) -> None:
@@ -97,7 +98,14 @@ class Model(colmap.Model):
             PartNotMade: The stream has ended and there is no place.
         """
         keyframes = with_usable_intrinsics(keyframes)
+        told = self._models.twins is not None
         self._models.add(keyframes)
+        if self._models.twins and not told:
+            first_s, second_s = (pts_ns / 1e9 for pts_ns in self._models.twins)
+            self.warn(
+                f"the views at {first_s:.1f} s and {second_s:.1f} s look the same, but the camera "
+                "was tracked too far away to have returned; if they are one place, it appears twice"
+            )
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)

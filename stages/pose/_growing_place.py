@@ -1,0 +1,149 @@
+"""One model of a stream, and what is known about its lens while it grows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from pipeline.contract import Array
+from pipeline.errors import later
+from stages._geometry.transforms import invert
+from stages.pose._adjustment import LOSS_SCALE_PX, ROUGHLY_CONVERGED, STEADY, loss_scale_px, solve
+from stages.pose._background_adjustment import BackgroundAdjustment
+from stages.pose._mapping import MAX_DISTORTION
+from stages.pose._model_arrays import poses_of
+
+pycolmap = later("pycolmap")
+
+__all__ = ["GrowingPlace"]
+
+BENT = 1.001
+"""Factor on the loss from which a lens has distortion. Measured on a rendered arc, 9 to 27 images:
+1.0002 without, 1.002 to 1.01 with a coefficient of 0.02 or more."""
+ENOUGH = 12
+"""Number of images that decide it."""
+LEAST_BENT, MOST_PINCUSHION = 0.012, 0.1
+"""Smallest magnitude and largest value of a coefficient that fewer images are believed. Measured on
+rendered films without distortion: up to 0.009, and once 0.19, with a focal length 20 % too long."""
+SETTLING = 7
+"""Maximum number of iterations after each of the first keyframes."""
+
+
+@dataclass
+class GrowingPlace:
+    """A model; image id i + 1 is keyframe i."""
+
+    model: pycolmap.Reconstruction
+    refined_at: int
+    """Number of images when all of them were refined together."""
+    converged_at: int = 0
+    """Number of images when it was refined until it converged."""
+    loop: bool = False
+    """Whether a loop was closed since it was refined."""
+    bent: bool = False
+    """Whether the lens has distortion."""
+    judged_at: int = 0
+    """Number of images that decided it."""
+    loss_scale_px: float = LOSS_SCALE_PX[1]
+    """Scale of the robust loss that suits the errors of the observations."""
+    refined: dict[int, Array] = field(default_factory=dict[int, Array])
+    """Keypoints whose position was refined, by image."""
+    adjustment: BackgroundAdjustment | None = None
+    """Adjustment of the images up to `refined_at` that has not been applied yet."""
+
+    @property
+    def rows(self) -> Array:
+        """Keyframes with a pose, ascending."""
+        return np.array(sorted(self.model.reg_image_ids()), np.int64) - 1
+
+    @property
+    def T_camera_world(self) -> Array:
+        """Their poses, float64 [V, 4, 4]."""
+        return poses_of(map(self.model.image, sorted(self.model.reg_image_ids())))
+
+    def move_to(self, T_world_camera: Array) -> None:
+        """Move the model to the world in which its cameras have these poses [V, 4, 4]."""
+        now = invert(self.T_camera_world)
+        # Not a fit of the centers, which may lie on a line.
+        R = T_world_camera[0, :3, :3] @ now[0, :3, :3].T
+        centers = now[:, :3, 3], T_world_camera[:, :3, 3]
+        apart = [np.linalg.norm(some - some[0], axis=1).max() for some in centers]
+        scale = apart[1] / apart[0]
+        t = T_world_camera[0, :3, 3] - scale * R @ now[0, :3, 3]
+        self.model.transform(pycolmap.Sim3d(scale, pycolmap.Rotation3d(R), t))
+
+    def settle(self, *, refine_intrinsics: bool) -> None:
+        """Adjust all images for a few iterations."""
+        self._adjust(
+            lambda: solve(
+                self.model,
+                self.loss_scale_px,
+                SETTLING,
+                refine_intrinsics=refine_intrinsics,
+                refine_distortion=self.bent,
+            )
+        )
+
+    def converge(self, converged: float, *, refine_intrinsics: bool) -> None:
+        """Finish what the mapper's few iterations leave: wrong focal length and depth.
+
+        A lens counts as free of distortion unless the images contradict it: few images hardly
+        determine both distortion and focal length.
+        """
+        count = self.converged_at = self.model.num_reg_images()
+        self.model.update_point_3d_errors()
+        self.loss_scale_px = loss_scale_px(self.model)
+        undecided = not self.bent and 2 * self.judged_at <= count and self.judged_at < ENOUGH
+
+        def solved(model: pycolmap.Reconstruction, converged: float, *, bent: bool) -> float:
+            return solve(
+                model,
+                self.loss_scale_px,
+                refine_intrinsics=refine_intrinsics,
+                refine_distortion=bent,
+                converged=converged,
+                steady=STEADY,
+            )
+
+        loss = self._adjust(lambda: solved(self.model, converged, bent=self.bent))
+        if undecided:
+            other = copy(self.model)
+            better = loss > BENT * solved(other, ROUGHLY_CONVERGED, bent=True)
+            self.judged_at = count
+            if better and (count >= ENOUGH or _credible(other)):
+                solved(other, converged, bent=True)
+                if _possible(other):
+                    self.model, self.bent = other, True
+        self.loss_scale_px = loss_scale_px(self.model)
+
+    def _adjust(self, adjust: Callable[[], float]) -> float:
+        """Return the loss after an adjustment, which is repeated if it leads to no possible lens.
+
+        The mapper adds no image of such a lens, and later places would begin with it.
+        """
+        loss = adjust()
+        if self.bent and not _possible(self.model):
+            for camera in self.model.cameras.values():
+                params = np.array(camera.params)
+                params[camera.extra_params_idxs()] = 0
+                camera.params = params
+            self.bent = False
+            loss = adjust()
+        return loss
+
+
+def _distortion(model: pycolmap.Reconstruction) -> list[float]:
+    return [one.params[i] for one in model.cameras.values() for i in one.extra_params_idxs()]
+
+
+def _possible(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the distortion is one that lenses have."""
+    return all(abs(k) <= MAX_DISTORTION for k in _distortion(model))
+
+
+def _credible(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the distortion of a model of few images is likely to be real."""
+    return any(abs(k) >= LEAST_BENT and k <= MOST_PINCUSHION for k in _distortion(model))

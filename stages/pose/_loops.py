@@ -1,0 +1,181 @@
+"""Finds the drift of a growing model where the camera returns to what it saw long before.
+
+The new image is located twice: among the points of the recent images, and among those of the early
+ones. A mapper would take the pose with more points; the trajectory would jump there, and what lies
+before the jump would stay where it drifted to.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.contract import Array
+from pipeline.errors import later
+from stages._geometry.transforms import invert, rotation_angle_deg
+from stages.pose._mapping import POSE_ERROR_PX, POSE_INLIERS
+from stages.pose._matching import Pair
+from stages.pose._pose_graph import Loop
+
+pycolmap = later("pycolmap")
+
+__all__ = ["RECENT", "drifted_loop", "early_end", "plausible"]
+
+RECENT = 8
+"""Number of keyframes before a new one that are the recent end of a loop."""
+FITS = 0.5
+"""Share of the points of one end that must fit the pose at the other for both to agree."""
+LEAST_COMMON = 8
+"""Minimum number of keypoints with a point at both ends that give the ratio of their scales."""
+MOST_DRIFT, MOST_DRIFT_DEG = 0.3, 30.0
+"""Largest drift, as a share of the way around the loop, and in rotation. Measured with lenses that
+the camera model does not fit: up to 0.1 and 22 degrees; between equal rooms in a row: about 1."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class _Located:
+    """The pose of an image among the points of some others, and the N points that fit it."""
+
+    images: list[int]
+    """Ids of the others that observe such points."""
+    pose: pycolmap.Rigid3d
+    """World to camera."""
+    keypoint: Array
+    """int64 [N], ascending."""
+    xyz: Array
+    """float64 [N, 3]."""
+
+    @property
+    def T_world_camera(self) -> Array:
+        """float64 [4, 4]."""
+        return invert(np.vstack([self.pose.matrix(), [0, 0, 0, 1]]))
+
+
+def drifted_loop(
+    model: pycolmap.Reconstruction,
+    pairs: list[Pair],
+    xy: Array,
+    camera: pycolmap.Camera,
+    *,
+    seed: int,
+) -> Loop | None:
+    """Return the loop that a new keyframe closes; None if there is none, or its ends agree.
+
+    Args:
+        model: Model without the keyframe; image id i + 1 is keyframe i.
+        pairs: Matches of the keyframe, which is `j` of each, with images of the model.
+        xy: Its keypoints, [N, 2] px.
+        camera: Its camera.
+        seed: Seed of the random choices.
+    """
+    xy = xy.astype(np.float64)
+    early = _located(model, [p for p in pairs if p.j - p.i > RECENT], xy, camera, seed)
+    if early is None:
+        return None
+    near = [p for p in pairs if p.j - p.i <= RECENT]
+    tracked = _located(model, near, xy, camera, seed)
+    recent = tracked or _turned(model, near, xy, camera, seed)
+    if recent is None:
+        return None
+    for one, other in ((early, recent), (recent, early)):
+        error_px = np.linalg.norm(
+            camera.img_from_cam(other.pose * one.xyz) - xy[one.keypoint], axis=1
+        )
+        if np.mean(error_px < POSE_ERROR_PX) >= FITS:
+            return None
+    _, a, b = np.intersect1d(early.keypoint, recent.keypoint, return_indices=True)
+    ratio = (early.pose * early.xyz)[a, 2] / (recent.pose * recent.xyz)[b, 2]
+    return Loop(
+        recent=recent.images,
+        early=early.images,
+        T_drifted_camera=recent.T_world_camera,
+        T_world_camera=early.T_world_camera,
+        scale=float(np.median(ratio)) if tracked and len(ratio) >= LEAST_COMMON else None,
+    )
+
+
+def plausible(model: pycolmap.Reconstruction, loop: Loop) -> bool:
+    """Return whether drift can explain a loop; otherwise two places look the same."""
+    around = [i for i in sorted(model.reg_image_ids()) if i >= max(loop.early)]
+    centers = np.array([model.image(i).projection_center() for i in around])
+    way = np.linalg.norm(np.diff(centers, axis=0), axis=1).sum()
+    drift = invert(loop.T_drifted_camera) @ loop.T_world_camera
+    moved, turned_deg = np.linalg.norm(drift[:3, 3]), rotation_angle_deg(drift[:3, :3])
+    return bool(moved <= MOST_DRIFT * way and turned_deg <= MOST_DRIFT_DEG)
+
+
+def early_end(model: pycolmap.Reconstruction, loop: Loop, beside: int) -> pycolmap.Reconstruction:
+    """Return a model of the early images of a loop, and so many `beside` each of them."""
+    early = copy(model)
+    for image_id in model.reg_image_ids():
+        if min(abs(image_id - one) for one in loop.early) > beside or image_id >= min(loop.recent):
+            early.deregister_frame(image_id)
+    return early
+
+
+def _located(
+    model: pycolmap.Reconstruction, pairs: list[Pair], xy: Array, camera: pycolmap.Camera, seed: int
+) -> _Located | None:
+    """Return the pose that some matches determine; None if too few agree."""
+    found: dict[tuple[int, int], list[int]] = {}
+    for pair in pairs:
+        points2D = model.image(pair.i + 1).points2D
+        for there, here in pair.inliers.tolist():
+            if (observed := points2D[there]).has_point3D():
+                found.setdefault((here, observed.point3D_id), []).append(pair.i + 1)
+    keypoint = np.array([here for here, _ in found], np.int64)
+    xyz = np.array([model.point3D(point_id).xyz for _, point_id in found])
+    return _fitted(keypoint, xyz, list(found.values()), xy, camera, seed)
+
+
+def _turned(
+    model: pycolmap.Reconstruction, pairs: list[Pair], xy: Array, camera: pycolmap.Camera, seed: int
+) -> _Located | None:
+    """Return the pose of a camera that has turned on the spot since its last match; else None.
+
+    What came into the picture meanwhile has no points, but then any depth will do.
+    """
+    if not pairs:
+        return None
+    pair = max(pairs, key=lambda pair: pair.i)
+    before = model.image(pair.i + 1)
+    pose = before.cam_from_world()
+    known = [model.point3D(one.point3D_id).xyz for one in before.get_observation_points2D()]
+    if not known:
+        return None
+    depth = np.median((pose * np.array(known))[:, 2])
+    there, here = pair.inliers.T
+    rays = before.camera.cam_from_img(np.array([before.point2D(k).xy for k in there.tolist()]))
+    xyz = pose.inverse() * (depth * np.column_stack([rays, np.ones(len(rays))]))
+    found = _fitted(here.astype(np.int64), xyz, [[pair.i + 1]] * len(here), xy, camera, seed)
+    return found if found and len(found.keypoint) >= FITS * len(here) else None
+
+
+def _fitted(
+    keypoint: Array,
+    xyz: Array,
+    observers: list[list[int]],
+    xy: Array,
+    camera: pycolmap.Camera,
+    seed: int,
+) -> _Located | None:
+    """Return the pose at which most keypoints [N] show their points [N, 3]; None if too few do."""
+    if len(keypoint) < POSE_INLIERS:
+        return None
+    options = pycolmap.AbsolutePoseEstimationOptions()
+    options.ransac.max_error, options.ransac.random_seed = POSE_ERROR_PX, seed
+    result = pycolmap.estimate_and_refine_absolute_pose(xy[keypoint], xyz, camera, options)
+    if result is None:
+        return None
+    fit = np.flatnonzero(result["inlier_mask"])
+    fit = fit[np.unique(keypoint[fit], return_index=True)[1]]
+    if len(fit) < POSE_INLIERS:
+        return None
+    return _Located(
+        images=sorted({image_id for n in fit.tolist() for image_id in observers[n]}),
+        pose=result["cam_from_world"],
+        keypoint=keypoint[fit],
+        xyz=xyz[fit],
+    )

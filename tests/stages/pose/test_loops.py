@@ -1,0 +1,155 @@
+"""Loops of a growing model: drift is distributed, and what only looks like a loop is not closed."""
+
+import threading
+from dataclasses import replace
+
+import cv2
+import numpy as np
+import pycolmap
+import pytest
+
+from pipeline.contract import Context, Keyframes, Views, Warn
+from stages.pose import _growing_models, odometry
+from stages.pose._adjustment import solve
+from stages.pose._background_adjustment import BackgroundAdjustment
+from stages.pose._colmap_stage import silence_colmap
+from stages.pose._growing_place import GrowingPlace
+from stages.pose._places import select
+from tests.stages.pose.test_growing_models import grown, poses, walked
+from tests.stages.pose.test_pose import keyframes as keyframes_with
+from tests.support.scenes import Truth, loop, trajectory_error
+from tests.support.scenes.misleading import Scene
+from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
+
+VIEWS = 36
+
+
+@pytest.fixture(autouse=True, scope="module")
+def quiet() -> None:
+    silence_colmap()
+    cv2.setNumThreads(1)
+
+
+@pytest.fixture(scope="module")
+def film() -> Truth:
+    return loop(3, views=VIEWS, width=320, height=180)
+
+
+def until(keyframes: Keyframes, end: int) -> Keyframes:
+    return replace(select(keyframes, np.arange(len(keyframes.index)) < end), growing=True)
+
+
+@pytest.fixture(scope="module")
+def rooms() -> Scene:
+    return rooms_in_a_row((11, 12), 320)
+
+
+def stretched(keyframes: Keyframes, width: int) -> Keyframes:
+    """Return keyframes with pixels that are not square, which the camera model does not know."""
+    return keyframes_with(
+        np.stack(
+            [
+                cv2.resize(one, (width, 180), interpolation=cv2.INTER_CUBIC)
+                for one in keyframes.images
+            ]
+        )
+    )
+
+
+@pytest.mark.parametrize("width", [304, pytest.param(336, marks=pytest.mark.slow)])
+def test_drift_is_distributed_around_a_loop(rooms: Scene, width: int) -> None:
+    """The camera turns on the spot at the end, where recent images have few points."""
+    there = ((1.0, 0, 60), (2.6, 0.1, 55), (4.6, 0, 90), (6.4, 0.5, 95), (7.7, 0.2, 150))
+    back = ((7.8, -0.5, 215), (6.6, -0.6, 255), (4.6, 0, 270), (2.3, -0.5, 275), (1.0, -0.3, 330))
+    again = ((1.0, 0, 420), (2.0, 0.1, 415))
+    shown, true = walked(rooms, (*there, *back, *again), lambda last: [*range(0, last, 12)])
+    shown = stretched(shown, width)
+    models = grown(until(shown, 46))
+    assert trajectory_error(poses(models), true[:46]).percent > 0.7
+    models.add(shown)
+    assert trajectory_error(poses(models), true).percent < 0.4
+    assert models.twins is None
+
+
+@pytest.mark.parametrize("refine", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_equal_rooms_in_a_row_are_no_loop(refine: bool) -> None:
+    stations = ((1.0, -0.3, 35), (3.2, 0, 55), (4.6, 0, 75), (5.6, -0.3, 40), (7.8, 0, 55))
+    shown, true = walked(rooms_in_a_row((11, 11), 320), stations, lambda last: [*range(0, last, 7)])
+    events = list[object]()
+    stage = odometry.Model(odometry.Config(growth=1, refine=refine))
+    stage.open(Context(report=events.append))
+    for growing in (True, False):
+        views = stage.process(replace(shown, growing=growing))
+        assert isinstance(views, Views)
+        assert len(views.index) == len(true)
+        assert trajectory_error(views.T_world_camera, true).percent < 0.5
+    assert ["look the same" in one.text for one in events if isinstance(one, Warn)] == [True]
+
+
+def test_keyframes_are_added_while_all_are_adjusted(
+    film: Truth, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keyframes = keyframes_with(np.stack([film.images[i] for i in range(16)]))
+    monkeypatch.setattr(_growing_models, "SMALL", 8)
+    monkeypatch.setattr(_growing_models, "MEANWHILE", 0.3)
+    at_once = grown(keyframes)
+    began, released, adjust = threading.Event(), threading.Event(), pycolmap.bundle_adjustment
+
+    def held(*arguments: object) -> None:
+        began.set()
+        assert released.wait(30)
+        adjust(*arguments)
+
+    monkeypatch.setattr(pycolmap, "bundle_adjustment", held)
+    models = grown(until(keyframes, 11))
+    assert began.wait(30)
+    assert len(poses(models)) == 11
+    released.set()
+    models.add(keyframes)
+    assert np.array_equal(poses(models), poses(at_once))
+    assert trajectory_error(poses(models), film.T_world_camera[:16]).percent < 0.5
+
+
+def synthetic() -> pycolmap.Reconstruction:
+    pycolmap.set_random_seed(0)
+    options = pycolmap.SyntheticDatasetOptions(num_rigs=1, num_frames_per_rig=8, num_points3D=80)
+    options.camera_params = [1280, 512, 384, 0]
+    return pycolmap.synthesize_dataset(options)
+
+
+def test_what_was_added_meanwhile_follows_the_adjustment() -> None:
+    model = synthetic()
+    earlier = pycolmap.Reconstruction(model)
+    earlier.deregister_frame(8)
+    for point_id in range(1, 20):
+        earlier.delete_point3D(point_id)
+    turn = pycolmap.Rotation3d(np.array([0.1, 0.2, 0.0]))
+    earlier.transform(pycolmap.Sim3d(1.2, turn, np.array([0.3, 0.0, 0.1])))
+    options = pycolmap.BundleAdjustmentOptions(print_summary=False)
+    BackgroundAdjustment(earlier, options).apply(model)
+    assert np.allclose(model.image(3).projection_center(), earlier.image(3).projection_center())
+    model.update_point_3d_errors()
+    assert max(point.error for point in model.points3D.values()) < 1e-3
+
+
+def test_a_lens_that_the_mapper_would_refuse_is_not_kept() -> None:
+    model = synthetic()
+    model.cameras[1].params = [1280, 512, 384, 0.7]
+    for image in model.images.values():
+        for seen in image.points2D:
+            if seen.has_point3D():
+                seen.xy = image.project_point(model.point3D(seen.point3D_id).xyz)
+    assert solve(model, refine_intrinsics=True) < 1e-6
+    place = GrowingPlace(model, 8, bent=True)
+    place.settle(refine_intrinsics=True)
+    assert not place.bent
+    assert place.model.cameras[1].params[3] == 0
+
+
+def test_a_model_without_points_has_no_loss() -> None:
+    """An adjustment may move all points of a first model behind its cameras."""
+    model = synthetic()
+    for point_id in model.point3D_ids():
+        model.delete_point3D(point_id)
+    GrowingPlace(model, 8).converge(1e-4, refine_intrinsics=True)
+    assert solve(model, refine_intrinsics=True) == np.inf
