@@ -41,7 +41,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from benchmarks.continued import measured
-from benchmarks.live_films import FOLDER, Filmed, filmed
+from benchmarks.live_films import DRIFTING, FOLDER, Filmed, filmed
 from benchmarks.live_run import CLOUD, TRAJECTORY, State, Usage, Watched, watched
 from benchmarks.live_score import (
     GRACE_S,
@@ -209,7 +209,7 @@ def films(options: argparse.Namespace) -> int:
     print("| " + " | ".join(HEADS) + " |\n" + "|---" * len(HEADS) + "|", flush=True)
     kind = " ".join([f"{options.seconds:g} s", *options.words])
     failed = 0
-    for name in options.only or FILMS:
+    for name in options.only or [*FILMS, DRIFTING]:
         case = Case(name=name, kind=kind)
         try:
             results = measured(
@@ -283,7 +283,7 @@ def growth(at_s: Array, memory_mb: Array) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("what", nargs="?", choices=("films", "loop"), default="films")
-    parser.add_argument("--only", nargs="+", choices=list(FILMS), metavar="NAME")
+    parser.add_argument("--only", nargs="+", choices=[*FILMS, DRIFTING], metavar="NAME")
     parser.add_argument("--seconds", type=float, default=60, help="longest part of each film")
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--folder", type=Path, default=FOLDER)

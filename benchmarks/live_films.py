@@ -12,6 +12,7 @@ import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import av
 import numpy as np
 
 from pipeline.contract import Array
@@ -19,9 +20,12 @@ from tests.support.scenes import encode
 from tests.support.scenes.live import COVERED_S, FILMS
 from tests.support.scenes.staged import Staged
 
-__all__ = ["FOLDER", "Filmed", "filmed", "surface"]
+__all__ = ["DRIFTING", "FOLDER", "Filmed", "filmed", "surface"]
 
 FOLDER = Path(tempfile.gettempdir()) / "reel3d-live"
+DRIFTING, NARROW = "drifting", 616
+"""Name and width of the four rooms made 4 % narrower. The camera model does not fit, so that poses
+drift as with a real lens, and the loop has something to correct."""
 EVERY = 6
 """Frames between two looks at the true surface."""
 COLUMNS = 320
@@ -83,6 +87,8 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
     """Return a film, after making it if it is not in the folder."""
     folder.mkdir(parents=True, exist_ok=True)
     video, truth = folder / f"{name}.mp4", folder / f"{name}.npz"
+    if name == DRIFTING:
+        return _narrowed(filmed("corridor", folder), video)
     if not truth.exists():
         film = FILMS[name](640)
         unfinished = folder / f"unfinished-{name}.mp4"
@@ -101,6 +107,20 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
         unfinished.replace(truth)
     with np.load(truth) as arrays:
         return Filmed(name=name, path=video, **arrays)
+
+
+def _narrowed(film: Filmed, video: Path) -> Filmed:
+    """Return a film whose pixels are not square, after writing it if it is not there."""
+    if not video.exists():
+        unfinished = video.with_name(f"unfinished-{video.name}")
+        with av.open(str(film.path)) as source:
+            frames = source.decode(video=0)
+            images = [
+                one.to_ndarray(format="rgb24", width=NARROW, height=one.height) for one in frames
+            ]
+        encode(unfinished, images, bframes=0)
+        unfinished.replace(video)
+    return replace(film, name=DRIFTING, path=video)
 
 
 def surface(film: Staged, columns: int = COLUMNS) -> tuple[Array, Array, Array]:
