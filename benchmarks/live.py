@@ -1,6 +1,7 @@
 """A place that grows while the camera runs: what reaches the run folder, when, and how good it is.
 
     python -m benchmarks.live [--only NAME ...] [--seconds N] [-- OPTION ...]
+    python -m benchmarks.live cuts [--only NAME ...] [-- OPTION ...]
     python -m benchmarks.live loop [--minutes 10] [-- OPTION ...]
 
 Options after `--` are those of `reel3d watch`, such as `splat.model=none`.
@@ -14,10 +15,15 @@ live, and its run folder is read as it changes. A row a film:
   the path when the film ends and after the last refinement (bar: .15, closed loops .05);
 - how long after it was seen twice, at an angle of 2 degrees, a point of the surface is in
   `points.ply`: median, 95th percentile, and the share within the bar of 3 s;
+- the longest time from the frame of a keyframe until its surface was added to `points.ply`;
 - F-score at 5 cm of the cloud when the film ends, of the last one, and of `reel3d run` on the file;
 - how long after a covered lens is free again the camera is back in the same world (bar: 2 s);
 - places, and the PSNR of the splats on held-out views;
 - the CPU time of a sum that is always the same: delays are those of a machine of this speed.
+
+`cuts` tells whether surface is late for lack of time. Of what was first seen twice 3 to 5 s before
+a moment and is in the last live cloud, it prints the share in the cloud at that moment, and in that
+of `reel3d run` on the film up to there, which takes all the time it needs.
 
 `loop` plays one film to and fro, and prints the memory of each process, its slope in the second
 half (bar: 1 MB an hour in all), the places, and what became of the frames. Memory varies by tens of
@@ -51,7 +57,9 @@ from benchmarks.live_score import (
     f_score,
     found_again_s,
     growing,
+    keyframe_delays,
     metrics,
+    present,
     tracked,
 )
 from pipeline.contract import Array
@@ -67,6 +75,7 @@ HEADS = [
     "error %: live, end",
     "in the cloud after s: median, 95 %",
     "within 3 s",
+    "slowest keyframe s",
     "F: live, end, file",
     "found again s",
     "places",
@@ -76,6 +85,8 @@ HEADS = [
 ]
 LAST_S = 0.8
 """Left out of each film, so that the camera does not connect again."""
+CUT_S, LEAST_DUE = 5.0, 1000
+"""Time between two cuts, and the number of points from which one is measured."""
 STILL = 240
 """Frames for which the camera rests first: starting the command takes seconds."""
 
@@ -102,6 +113,7 @@ class Result:
     error_percent: float
     delay_s: tuple[float, float]
     in_time_share: float
+    slowest_s: float
     live_f: float
     f: float
     file_f: float
@@ -121,6 +133,7 @@ class Result:
         cells += [f"{sum(self.cpu_ms.values()):.0f} ({cpu})", f"{100 * self.tracked_share:.0f} %"]
         cells += [f"{self.live_error_percent:.3f}, {self.error_percent:.4f}"]
         cells += ["{:.1f}, {:.1f}".format(*self.delay_s), f"{100 * self.in_time_share:.0f} %"]
+        cells += [f"{self.slowest_s:.1f}"]
         cells += [
             f"{self.live_f:.3f}, {self.f:.3f}, {self.file_f:.3f}",
             f"{self.found_again_s:.1f}",
@@ -134,7 +147,8 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
     """Follow a film and read what became of it."""
     film = filmed(case.name, folder)
     seconds = min(seconds, float(film.pts_s[-1]) - LAST_S)
-    on_file = file_f(film, folder, seconds)
+    cloud = file_cloud(film, folder, seconds)
+    on_file = f_score(film, cloud, seconds) if len(cloud) else 0.0
     film, seconds = film.after_rest(STILL), seconds + STILL / 30
     run = watched(film.path, folder / "runs" / case.name, seconds, *words, still=STILL)
     frames = pq.read_table(run.folder / "frames.parquet")
@@ -157,6 +171,7 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
         error_percent=error(trajectories),
         delay_s=tuple(np.percentile(late_s, [50, 95])) if len(late_s) else (np.nan, np.nan),
         in_time_share=float(np.mean(late_s <= GRACE_S)) if len(late_s) else np.nan,
+        slowest_s=float(keyframe_delays(run, film).max(initial=0)),
         live_f=f_score(film, live_clouds[-1][1], seconds) if live_clouds else 0.0,
         f=f_score(film, last[-1][1], seconds) if last else 0.0,
         file_f=on_file,
@@ -190,18 +205,18 @@ def places(run: Watched) -> int:
     return (run.folder / TRAJECTORY).exists() + len(further)
 
 
-def file_f(film: Filmed, folder: Path, seconds: float) -> float:
-    """Return the F-score of `reel3d run` on the same film, which is run once."""
+def file_cloud(film: Filmed, folder: Path, seconds: float) -> Array:
+    """Return the cloud [N, 3] of `reel3d run` on the start of a film, which is run once."""
     out = folder / "files" / f"{film.name}-{seconds:g}"
     if not (out / "manifest.json").exists():
         command = [sys.executable, "-m", "pipeline.cli", "run", str(film.path), "--out", str(out)]
         words = ["--quiet", f"decode.end_s={seconds:g}", "splat.model=none", "report.model=none"]
         subprocess.run([*command, *words], cwd=ROOT, stdout=subprocess.DEVNULL)
     if not (out / CLOUD).exists():
-        return 0.0
+        return np.zeros((0, 3))
     states = {name: [State(0.0, out / name)] for name in (TRAJECTORY, CLOUD)}
     run = Watched(out, seconds, 0, states=states)
-    return f_score(film, clouds(run, film, states[CLOUD])[0][1], seconds)
+    return clouds(run, film, states[CLOUD])[0][1]
 
 
 def films(options: argparse.Namespace) -> int:
@@ -224,6 +239,31 @@ def films(options: argparse.Namespace) -> int:
             continue
         print(next(r.row() for r in results if (r.name, r.kind) == (name, kind)), flush=True)
     return failed
+
+
+def cuts(options: argparse.Namespace) -> None:
+    """Print how much of what is due is in the live cloud, and in that of the file so far."""
+    print("| film | cut at s | points due | live | file |\n|---|---|---|---|---|")
+    for name in options.only or FILMS:
+        film = filmed(name, options.folder)
+        rested, seconds = film.after_rest(STILL), float(film.pts_s[-1]) - LAST_S
+        out, rest_s = options.folder / "runs" / name, rested.still_s
+        run = watched(film.path, out, seconds + rest_s, *options.words, still=STILL)
+        frames = pq.read_table(run.folder / "frames.parquet")
+        rested = rested.as_received(frames["index"].to_numpy(), frames["pts_s"].to_numpy())
+        states = clouds(run, rested, growing(run.states[CLOUD], run))
+        for cut_s in np.arange(CUT_S, seconds, CUT_S).tolist():
+            age_s = cut_s - film.twice_s
+            due = film.surface[(age_s >= GRACE_S) & (age_s <= CUT_S)]
+            due = due[present(due, states[-1][1])]
+            if len(due) < LEAST_DUE:
+                continue
+            then = [xyz for at_s, xyz in states if at_s <= cut_s + rest_s][-1]
+            shares = (
+                present(due, xyz).mean() for xyz in (then, file_cloud(film, options.folder, cut_s))
+            )
+            cells = [name, f"{cut_s:g}", f"{len(due)}", *(f"{100 * one:.1f} %" for one in shares)]
+            print("| " + " | ".join(cells) + " |", flush=True)
 
 
 def to_and_fro(folder: Path) -> Path:
@@ -282,7 +322,7 @@ def growth(at_s: Array, memory_mb: Array) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("what", nargs="?", choices=("films", "loop"), default="films")
+    parser.add_argument("what", nargs="?", choices=("films", "cuts", "loop"), default="films")
     parser.add_argument("--only", nargs="+", choices=[*FILMS, DRIFTING], metavar="NAME")
     parser.add_argument("--seconds", type=float, default=60, help="longest part of each film")
     parser.add_argument("--minutes", type=float, default=10)
@@ -292,8 +332,8 @@ def main() -> None:
     options = parser.parse_args(given[:end])
     options.words = given[end + 1 :]
     options.folder.mkdir(parents=True, exist_ok=True)
-    if options.what == "loop":
-        loop(options)
+    if options.what != "films":
+        {"cuts": cuts, "loop": loop}[options.what](options)
         return
     began = time.time()
     failed = films(options)

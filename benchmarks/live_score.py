@@ -12,7 +12,7 @@ from scipy.spatial import cKDTree
 from scipy.spatial.transform import Rotation
 
 from benchmarks.live_films import Filmed
-from benchmarks.live_run import TRAJECTORY, State, Watched
+from benchmarks.live_run import CLOUD, TRAJECTORY, State, Watched
 from pipeline.contract import Array
 from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import align_cameras
@@ -26,7 +26,9 @@ __all__ = [
     "f_score",
     "found_again_s",
     "growing",
+    "keyframe_delays",
     "metrics",
+    "present",
     "tracked",
 ]
 
@@ -127,12 +129,28 @@ def delays(film: Filmed, clouds: list[tuple[float, Array]], seconds: float) -> A
     there_s = np.full(len(rows), np.inf)
     last = np.zeros(len(rows), np.bool_)
     for at_s, xyz in clouds:
-        apart, _ = cKDTree(xyz, balanced_tree=False, compact_nodes=False).query(
-            surface, distance_upper_bound=WITHIN_M
-        )
-        last = np.isfinite(apart)
+        last = present(surface, xyz)
         there_s[last] = np.minimum(there_s[last], at_s)
     return np.maximum(there_s - twice_s, 0)[last]
+
+
+def keyframe_delays(run: Watched, film: Filmed) -> Array:
+    """Return how long after its frame each keyframe had been added to the cloud, s.
+
+    Those before the camera moves count from then.
+    """
+    there_s: dict[float, float] = {}
+    for state in growing(run.states[CLOUD], run):
+        before = [other for other in run.states[TRAJECTORY] if other.at_s <= state.at_s]
+        for pts_s in Trajectory(before[-1].path, film).pts_s.tolist():
+            there_s.setdefault(pts_s, state.at_s)
+    return np.array([at_s - max(pts_s, film.still_s) for pts_s, at_s in there_s.items()])
+
+
+def present(surface: Array, xyz: Array) -> Array:
+    """Return which points of the surface [N, 3] are in a cloud in the true world, bool [N]."""
+    tree = cKDTree(xyz, balanced_tree=False, compact_nodes=False)
+    return np.isfinite(tree.query(surface, distance_upper_bound=WITHIN_M)[0])
 
 
 def f_score(film: Filmed, xyz: Array, seconds: float) -> float:

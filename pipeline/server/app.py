@@ -158,7 +158,7 @@ class Found(BaseModel):
 class SearchRequest(_Input):
     """What to search for."""
 
-    text: str = Field(min_length=1, max_length=5000)
+    text: str = Field(pattern=r"[^\s\x1c-\x1f\x85]", max_length=5000, description="not blank")
     runs: list[str] = Field(default_factory=list[str], max_length=1000, description="empty: all")
     limit: Whole = Field(10, ge=1, le=100)
     threshold: float = Field(0.5, ge=0, le=1)

@@ -15,10 +15,11 @@ from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth
 
 __all__ = ["QUICK", "GrowingDepth", "select_views"]
 
-QUICK = Effort(sweep_step_px=1.4, plane_points=3000, confirmed=1)
+QUICK = Effort(sweep_step_px=1.4, unseen_cost=55, plane_points=3000, confirmed=1)
 """Measured on three films at 640x360: steps of 1 px give no better F-scores of the cloud at 5 cm.
 With few neighbors, one that agrees is enough: means over all states of .79, .76 and .71 instead of
-.76, .75 and .71."""
+.76, .75 and .71. With an `unseen_cost` of 45 to 80, F-scores of six films are .001 to .007
+higher."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
 MOVED_AGAIN, AGAIN = 1, 2

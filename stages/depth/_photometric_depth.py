@@ -25,7 +25,7 @@ from stages.depth._planar import smooth_planes
 from stages.depth._refine import SUPPORT, expected_error, refine, trust
 from stages.depth._rig import Rig
 from stages.depth._scene_planes import continued, find_planes
-from stages.depth._sweep import SURFACE_STEP, enlarge, shrink, sweep
+from stages.depth._sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
 
 __all__ = ["Effort", "Estimates", "PhotometricDepth", "PhotometricOptions"]
 
@@ -71,6 +71,9 @@ class Effort:
     refinement .725, .718, .716."""
     sweep_step_px: float = 1.0
     """Image motion from one plane of the sweep to the next."""
+    unseen_cost: int = WORST
+    """Cost of the sweep in a neighbor that does not see a point. With a lower one, what a single
+    neighbor sees gets its depth as well."""
     plane_points: int = 15_000
     """Number of points that the planes of the scene are found with."""
     confirmed: int = 2
@@ -235,7 +238,14 @@ class _Matcher:
         effort = self._effort
         mates = self.neighbors[i][:SWEEP_NEIGHBORS]
         swept = sweep(
-            self.rig, i, mates, self._small, self._small_scale, PLANES, step_px=effort.sweep_step_px
+            self.rig,
+            i,
+            mates,
+            self._small,
+            self._small_scale,
+            PLANES,
+            step_px=effort.sweep_step_px,
+            unseen_cost=effort.unseen_cost,
         )
         if not swept.all():
             return near

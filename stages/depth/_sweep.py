@@ -40,7 +40,7 @@ LEAST_PLANES = 16
 SURFACE_STEP = 0.05
 """Inverse depths of neighboring pixels that differ by less (a share) are on one surface."""
 WORST = 127
-"""Cost of no correlation or of no view at all; a perfect match costs 0."""
+"""Cost of no correlation; a perfect match costs 0."""
 STEP_COST, JUMP_COST = 40, 200
 """Semi-global penalties for a change by one plane and by more, on the scale of WORST. Measured
 against 12 and 60: a bowl with little texture keeps a seventh more pixels, a room loses none."""
@@ -48,7 +48,7 @@ UNREACHABLE = np.int16(4000)
 """Cost of a path through a plane that does not exist; eight of them fit into an int16."""
 
 
-def _costs(image, others, A, b, planes) -> npt.NDArray[np.uint8]:
+def _costs(image, others, A, b, planes, unseen=WORST) -> npt.NDArray[np.uint8]:
     """Return the mean of the two lowest costs of the `others`, [H, W, D].
 
     `image` [H, W] and `others` [N, H, W] are gray, float32; A [N, 3, 3] and b [N, 3] map from the
@@ -61,12 +61,12 @@ def _costs(image, others, A, b, planes) -> npt.NDArray[np.uint8]:
     )
     windows = np.stack([mean, AREA * (square - mean * mean) + FLAT])
     cost = np.zeros((len(planes) + -len(planes) % SHORT_LANES, *image.shape), np.uint8)
-    _correlate(image, windows, others, A, b, planes, cost)
+    _correlate(image, windows, others, A, b, planes, np.float32(unseen), cost)
     return cv2.transpose(cost.reshape(len(cost), -1)).reshape(*image.shape, -1)
 
 
 @kernel()
-def _correlate(image, windows, others, A, b, planes, cost):
+def _correlate(image, windows, others, A, b, planes, unseen, cost):
     """Fill `cost` uint8 [D, H, W].
 
     `windows` [2, H, W] is the mean of each window, and its sum of squared deviations plus noise.
@@ -79,7 +79,7 @@ def _correlate(image, windows, others, A, b, planes, cost):
         lowest[:] = WORST
         for k in range(len(others)):
             _warp(others[k], A[k], b[k], planes[d], warped)
-            _compare(image, windows, warped, lowest)
+            _compare(image, windows, warped, unseen, lowest)
         for y in range(rows):
             for x in range(0, columns, LANES):
                 low = load(lowest, 0, y, x)
@@ -112,7 +112,7 @@ def _warp(other, A, b, near, out):
 
 
 @kernel()
-def _compare(image, windows, warped, lowest):
+def _compare(image, windows, warped, unseen, lowest):
     """Update the two lowest costs [2, H, W] with a warped view."""
     rows, columns = image.shape
     sums = np.empty((3, columns + 2 * RADIUS), np.float32)
@@ -140,7 +140,7 @@ def _compare(image, windows, warped, lowest):
                 products += load(sums, 2, x + r)
             spread = (squares - total * total * (1 / AREA) + FLAT) * load(windows, 1, y, x)
             ncc = (products - total * load(windows, 0, y, x)) / np.sqrt(spread)
-            cost = max(WORST - WORST * ncc * load(warped, 1, y, x), 0)
+            cost = where(load(warped, 1, y, x) > 0, max(WORST - WORST * ncc, 0), unseen)
             best = load(lowest, 0, y, x)
             store(min(max(cost, best), load(lowest, 1, y, x)), lowest, 1, y, x)
             store(min(cost, best), lowest, 0, y, x)
@@ -233,6 +233,7 @@ def sweep(
     planes: int,
     max_cost: int = WORST,
     step_px: float = 1.0,
+    unseen_cost: int = WORST,
 ) -> npt.NDArray[np.float32]:
     """Return the inverse depth of view i at the size of the `small` gray images; 0 unknown.
 
@@ -245,6 +246,7 @@ def sweep(
         planes: Maximum number of inverse depths to try.
         max_cost: Drop pixels with a higher cost, on the scale of `WORST`.
         step_px: Image motion from one plane to the next; a parabola interpolates between them.
+        unseen_cost: Cost in a neighbor whose image does not contain the point.
     """
     image = small[i]
     if not neighbors:
@@ -260,7 +262,7 @@ def sweep(
     steps = np.linspace(lowest, highest, count, dtype=np.float32)
     # Gray values centered at zero keep the sums small, and so their differences accurate.
     others = np.stack([small[j] for j in neighbors]) - np.float32(128)
-    cost = _costs(image - np.float32(128), others, A, b, steps)
+    cost = _costs(image - np.float32(128), others, A, b, steps, unseen_cost)
     total = np.zeros(cost.shape, np.int16)
     _aggregate(cost, count, image, total)
     out = np.empty(image.shape, np.float32)

@@ -36,7 +36,7 @@ class Config(PhotometricOptions):
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 5
+    version: ClassVar[int] = 6
 
     @classmethod
     def compile_kernels(cls) -> None:
