@@ -34,7 +34,7 @@ COPY pipeline /src/pipeline
 COPY stages /src/stages
 COPY configs /src/configs
 RUN pip install --disable-pip-version-check --no-deps --no-build-isolation /src \
- && python -c "import open3d, pycolmap, ray, torch" \
+ && python -c "import gtsam, open3d, pycolmap, ray, torch" \
  && python -m stages._kernels \
  && reel3d --version
 

@@ -39,6 +39,7 @@ LONGEST_FIRST = (
     "stages/segment/test_moving.py",
     "stages/pose/test_odometry.py",
     "stages/pose/test_agreement.py",
+    "stages/pose/test_loops.py",
     "stages/pose/test_places.py",
     "stages/pose/test_adjustment.py",
     "stages/depth/test_given.py",

@@ -17,6 +17,7 @@ from pipeline.cluster.liveness import Liveness
 from pipeline.cluster.local_ray import line_of, own, own_signals
 from pipeline.cluster.ray_internals import loopback, silent_daemons
 from pipeline.errors import UsageError
+from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.scheduling import STORE_SHARE, ResourceClaim, WorkerPool, resource_claim
 from pipeline.worker import RunLocation
 
@@ -146,10 +147,17 @@ def _others(address: str) -> Generator[None]:
     if address == "auto":
         address = os.environ.get("RAY_ADDRESS") or _found_here()
     _knock(address, token)
+    # Workers of a private cluster inherit these.
+    live = {name: os.environ[name] for name in LIVE_SETTINGS if name in os.environ}
     try:
         try:
             with loopback(_only_on_loopback(address)), silent_daemons():
-                ray.init(address=address, log_to_driver=False, logging_level=logging.ERROR)
+                ray.init(
+                    address=address,
+                    runtime_env={"env_vars": live} if live else None,
+                    log_to_driver=False,
+                    logging_level=logging.ERROR,
+                )
         except Exception as error:
             why = line_of(error)
             raise UsageError(f"the Ray cluster at {address} does not let us in: {why}") from error

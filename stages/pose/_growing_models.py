@@ -25,7 +25,7 @@ from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features, match
-from stages.pose._front_end import COARSE, SiftFrontEnd
+from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd
 from stages.pose._growing_place import GrowingPlace
 from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
@@ -107,18 +107,20 @@ class GrowingModels:
         refine_intrinsics: bool,
         exact: bool,
         seed: int,
+        front_end: FrontEnd | None = None,
     ) -> None:
         """Start without keyframes.
 
         Args:
-            features: SIFT features per keyframe.
+            features: Features per keyframe.
             overlap: Number of neighbors that each keyframe is matched to, on either side.
             angle_deg: Minimum triangulation angle of the initial pair.
             refine_intrinsics: Whether given intrinsics may change.
             exact: Whether all states are to be exact, not only those that `refine` leaves.
             seed: Seed of the random choices.
+            front_end: Finds and matches keypoints; None: SIFT, in large images at half the size.
         """
-        self._exact = exact
+        self._exact, self._front_end = exact, front_end
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
         self._refines_given, self._seed = refine_intrinsics, seed
         self._refines = True
@@ -281,7 +283,7 @@ class GrowingModels:
 
     def _match(self, keyframes: Keyframes, new: Array) -> None:
         """Match new keyframes to their neighbors, and to distant ones that look alike."""
-        front_end = SiftFrontEnd(scale=_scale(keyframes))
+        front_end = self._front_end or SiftFrontEnd(scale=_scale(keyframes))
         chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
         found = front_end.describe(chosen, self._most, lambda _: None)
         for row, features in zip(new.tolist(), found, strict=True):
@@ -381,19 +383,20 @@ class GrowingModels:
 
     def _close(self, place: GrowingPlace, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop if the images confirm it; return whether they do."""
-        to_early = [pair for pair in self.pairs if pair.j == row and pair.i + 1 in loop.early]
-
-        def confirmed() -> bool:
-            early = early_end(place.model, loop, self._overlap)
-            return self._returns_to(early, keyframes, to_early, row)
-
-        if not plausible(place.model, loop):
-            if self.twins is None and confirmed():
-                self.twins = int(keyframes.pts_ns[loop.early[0] - 1]), int(keyframes.pts_ns[row])
-            # They would make the finished model look doubtful.
-            self.pairs = [p for p in self.pairs if p.j != row or p.i + 1 not in loop.early]
+        if row + 1 - min(loop.early) <= LOOP:
+            # Too short to drift: a pattern repeats itself.
             return False
-        if not confirmed():
+        possible = plausible(place.model, loop)
+        if possible or self.twins is None:
+            pairs = [pair for pair in self.pairs if pair.j == row and pair.i + 1 in loop.early]
+            early = early_end(place.model, loop, self._overlap)
+            if not self._returns_to(early, keyframes, pairs, row):
+                return False
+        if not possible:
+            times = keyframes.pts_ns[[loop.early[0] - 1, row]].tolist()
+            self.twins = self.twins or (times[0], times[1])
+            # The user is told; kept, they would cause the finished model to be made again.
+            self.pairs = [p for p in self.pairs if p.j != row or p.i + 1 not in loop.early]
             return False
         # Its result would undo this.
         place.adjustment = None
@@ -458,7 +461,7 @@ class GrowingModels:
         mapper.close()
 
     def _refine_observations(self, place: GrowingPlace, keyframes: Keyframes) -> float:
-        radius = round(RADIUS_PX / _scale(keyframes))
+        radius = RADIUS_PX if self._front_end else round(RADIUS_PX / _scale(keyframes))
         return refine_observations(
             place.model, keyframes.images, place.refined, self._smooth, radius
         )

@@ -31,7 +31,11 @@ LEAST_COMMON = 8
 """Minimum number of keypoints with a point at both ends that give the ratio of their scales."""
 MOST_DRIFT, MOST_DRIFT_DEG = 0.3, 30.0
 """Largest drift, as a share of the way around the loop, and in rotation. Measured with lenses that
-the camera model does not fit: up to 0.1 and 22 degrees; between equal rooms in a row: about 1."""
+the camera model does not fit: 0.04 to 0.16, once 0.36, and up to 22 degrees; between equal rooms in
+a row: 1 to 2."""
+LONG = 60
+"""Number of images around a loop below which less drift is possible, in proportion. Otherwise
+a pattern that repeats itself would shift a short way by its period."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -103,7 +107,8 @@ def plausible(model: pycolmap.Reconstruction, loop: Loop) -> bool:
     way = np.linalg.norm(np.diff(centers, axis=0), axis=1).sum()
     drift = invert(loop.T_drifted_camera) @ loop.T_world_camera
     moved, turned_deg = np.linalg.norm(drift[:3, 3]), rotation_angle_deg(drift[:3, :3])
-    return bool(moved <= MOST_DRIFT * way and turned_deg <= MOST_DRIFT_DEG)
+    share = min(len(around) / LONG, 1)
+    return bool(moved <= share * MOST_DRIFT * way and turned_deg <= share * MOST_DRIFT_DEG)
 
 
 def early_end(model: pycolmap.Reconstruction, loop: Loop, beside: int) -> pycolmap.Reconstruction:

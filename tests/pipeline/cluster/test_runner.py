@@ -71,8 +71,9 @@ def all_given_back(request: pytest.FixtureRequest) -> Iterator[None]:
     import ray
 
     request.getfixturevalue("cluster").idle_actors.trim(0)
-    pids = list(Recorded.last.pids.values())
-    assert Recorded.last.budget.used_bytes == 0
+    last = getattr(Recorded, "last", None)
+    pids = list(last.pids.values()) if last else []
+    assert last is None or last.budget.used_bytes == 0
     wait_until(lambda: not any(map(living, pids)), "workers are left")
     wait_until(lambda: ray.available_resources().get("CPU") == 2.0, "cores are still claimed")
     gc.collect()
@@ -466,6 +467,25 @@ def test_the_next_run_takes_the_processes_that_rest(cluster: Cluster, tmp_path: 
         resident.append(ray.get(actor.resident_mb.remote()))
     ray.kill(actor)
     assert max(resident) < 250, "what the stage held is not given back"
+
+
+SETTINGS = """
+import os, sys, ray
+from pipeline.cluster.connection import joined
+
+with joined(sys.argv[1]):
+    print(ray.get(ray.remote(num_cpus=0)(lambda: os.environ.get("MALLOC_ARENA_MAX")).remote()))
+"""
+
+
+@pytest.mark.slow
+def test_workers_of_a_running_cluster_get_the_settings_of_a_camera(cluster: Cluster) -> None:
+    import ray
+
+    words = [sys.executable, "-c", SETTINGS, ray.get_runtime_context().gcs_address]
+    environment = {**os.environ, "MALLOC_ARENA_MAX": "3"}
+    ended = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=120)
+    assert ended.stdout.split() == ["3"], ended.stderr
 
 
 ASKED = """

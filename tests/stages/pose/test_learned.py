@@ -1,24 +1,30 @@
 """Learned front ends: equal to the documented use of their libraries, whatever is fed or broken."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+import cv2
 import kornia.feature
 import numpy as np
 import pytest
 import torch
 import transformers
 
-from pipeline.contract import Context, Keyframes, Warn
+from pipeline.contract import Context, Keyframes, Views, Warn
 from pipeline.errors import UsageError
-from stages.pose._features import Features
+from stages.pose import learned_odometry
+from stages.pose._features import Features, extract
 from stages.pose._front_end import FrontEnd, PairMatches
 from stages.pose._image_transform import ImageTransform, reduced_size
+from stages.pose._kornia import KorniaDetector
+from stages.pose._places import select
 from stages.pose.learned import Config, Model
 from tests.stages.pose.test_pose import keyframes
 from tests.support import learned_features as nets
+from tests.support.scenes import arc, trajectory_error
 
 SAME = 1e-5
 KORNIA = ("aliked", "disk", "xfeat")
@@ -533,6 +539,35 @@ def test_the_addresses_are_kornias_own() -> None:
         for name in GLUES:
             kornia.feature.LightGlue(name)
     assert asked == [(file.url, file.file) for file in GLUES.values()]
+
+
+def test_a_place_grows_from_learned_features(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Random networks recognize nothing: SIFT's descriptors, in 96 values, replace their output."""
+    film = arc(1, views=12, sweep_rad=0.8, width=320, height=180)
+    shown = keyframes(np.stack([film.images[i] for i in range(12)]))
+    mix = np.linalg.qr(np.random.default_rng(0).normal(size=(128, 96)))[0].astype(np.float32)
+    asked = list[int]()
+
+    def trained(_: object, images: np.ndarray, most: int) -> list[Features]:
+        asked.extend([most] * len(images))
+        found = [extract(cv2.cvtColor(image, cv2.COLOR_RGB2GRAY), most=most) for image in images]
+        return [replace(one, descriptors=normalized(one.descriptors @ mix)) for one in found]
+
+    def normalized(rows: np.ndarray) -> np.ndarray:
+        return rows / np.linalg.norm(rows, axis=1, keepdims=True)
+
+    monkeypatch.setattr(KorniaDetector, "extract", trained)
+    chosen = {**options(files, "aliked", "nearest"), "keypoints": 500}
+    stage = learned_odometry.Model(learned_odometry.Config(growth=1, **chosen))
+    stage.open(Context())
+    for count in (8, 10, 12):
+        views = stage.process(replace(select(shown, np.arange(12) < count), growing=count < 12))
+        assert isinstance(views, Views)
+        assert len(views.index) == count
+        assert trajectory_error(views.T_world_camera, film.T_world_camera[:count]).percent < 0.5
+    assert asked == [500] * 12
+    with pytest.raises(ValueError, match="'lightglue' or 'nearest'"):
+        learned_odometry.Config.model_validate({"matcher": "efficient_loftr"})
 
 
 def test_superpoint_asks_for_its_license(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

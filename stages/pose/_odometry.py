@@ -1,0 +1,184 @@
+"""Shared by the models whose place grows: when a state is passed on, and how the stream ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, ClassVar, TypeVar
+
+import numpy as np
+from pydantic import Field
+
+from pipeline.contract import Context, Keyframes, Views
+from pipeline.errors import later
+from stages.pose._adjustment import focal_deviation
+from stages.pose._agreement import agreement, posed_features
+from stages.pose._cameras import with_usable_intrinsics
+from stages.pose._front_end import FrontEnd
+from stages.pose._growing_models import GrowingModels
+from stages.pose._structure import (
+    GOOD_SHARE,
+    Attempt,
+    MappingOptions,
+    MatchedKeyframes,
+    StructureFromMotion,
+)
+from stages.pose._undistortion import UndistortedKeyframes
+from stages.pose._views import views_from
+
+pycolmap = later("pycolmap")
+
+__all__ = ["EXACT", "Odometry", "OdometryOptions"]
+
+EXACT = 1.5
+"""Growth below which each state of the place is to be looked at, and so exact."""
+EARLIEST = 12
+"""Number of keyframes from which a place that is to double is passed on. Before, its poses still
+change a lot."""
+
+
+MOST_DEVIATION = 2e-3
+"""Standard deviation of the focal length, as a share of it, up to which it counts as determined.
+Measured on six rendered films: at least 2.5e-3 on straight ways, and at most 5e-4 elsewhere; on
+real footage of places, 1.5e-3 to 1.7e-3."""
+
+
+class OdometryOptions(MappingOptions):
+    """Options of a place that grows."""
+
+    growth: float = Field(
+        2.0,
+        ge=1,
+        le=100,
+        description="pass the place on each time that its number of keyframes has grown by this "
+        "factor; 1: with every new keyframe",
+    )
+    refine: bool = Field(
+        False,
+        description="refine the finished place as a whole, and make depth and surface again from "
+        "the refined poses: more exact, and slower",
+    )
+
+
+C = TypeVar("C", bound=OdometryOptions)
+
+
+class Odometry(StructureFromMotion[C]):
+    """Incremental structure from motion on growing keyframes."""
+
+    version = 6
+    grows: ClassVar[bool] = True
+
+    def tracking(self) -> tuple[FrontEnd | None, int]:
+        """Return the front end for new keyframes (None: quick SIFT), and the features of each."""
+        raise NotImplementedError
+
+    def open(self, context: Context) -> None:
+        """Start without a place."""
+        super().open(context)
+        self._passed_on = 0, -1
+        """Number of keyframes of the place that was passed on last, and its first image."""
+        self._undistorted = UndistortedKeyframes()
+        front_end, features = self.tracking()
+        self._models = GrowingModels(
+            front_end=front_end,
+            features=features,
+            overlap=self.config.overlap,
+            angle_deg=self.config.init_angle_deg,
+            refine_intrinsics=self.config.refine_intrinsics,
+            exact=self.config.growth < EXACT,
+            seed=context.seed,
+        )
+
+    def process(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:
+        """Add the keyframes that are new.
+
+        Returns:
+            While the stream goes on, the place where the camera is, None if there is none yet; at
+            its end, all places.
+
+        Raises:
+            PartNotMade: The stream has ended and there is no place.
+        """
+        keyframes = with_usable_intrinsics(keyframes)
+        told = self._models.twins is not None
+        self._models.add(keyframes)
+        if self._models.twins and not told:
+            first_s, second_s = (pts_ns / 1e9 for pts_ns in self._models.twins)
+            self.warn(
+                f"the views at {first_s:.1f} s and {second_s:.1f} s look the same, but the camera "
+                "was tracked too far away to have returned; if they are one place, it appears twice"
+            )
+        self.measure("lost_keyframes_count", self._models.lost)
+        if keyframes.growing:
+            return self._views_so_far(keyframes)
+        views = None if self.config.refine else self._finished(keyframes)
+        return super().process(keyframes) if views is None else views
+
+    def _grown(self, model: pycolmap.Reconstruction) -> bool:
+        """Return whether a place has grown enough to pass it on."""
+        count, first = model.num_reg_images(), min(model.reg_image_ids())
+        last, last_first = self._passed_on
+        if first != last_first:
+            last = EARLIEST // 2 if self.config.growth >= EXACT else 0
+        grown = (count, first) != self._passed_on and count >= self.config.growth * last
+        if grown:
+            self._passed_on = count, first
+        return grown
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return features, matches and models."""
+        return self._models.snapshot()
+
+    def restore(self, state: dict[str, Any]) -> None:
+        """Continue from a snapshot."""
+        self._models.restore(state)
+
+    def strategies(self, keyframes: Keyframes, *, masked: bool) -> Iterator[Attempt]:
+        """Continue the models so far; if they leave out too much, map all keyframes again.
+
+        SIFT's were made from few features, extracted at half the size. Where these hardly determine
+        the focal length, more of them do: measured on a sideways walk, 1 % instead of 3 % off.
+        """
+        self._models.add(keyframes)
+        known = keyframes.intrinsics is not None
+        if self._models.all and (known or focal_deviation(self._models.all[0]) < MOST_DEVIATION):
+            yield Attempt(matched=self._matched(keyframes), models=self._models.all, masked=masked)
+        yield from super().strategies(keyframes, masked=masked)
+
+    def _matched(self, keyframes: Keyframes) -> MatchedKeyframes:
+        models = self._models
+        return MatchedKeyframes(
+            features=models.features, pairs=models.pairs, evidence=models.evidence(keyframes)
+        )
+
+    def _views_so_far(self, keyframes: Keyframes) -> Views | None:
+        """Return the place where the camera is."""
+        model = self._models.here
+        if model is None or not self._grown(model):
+            return None
+        if self.config.growth >= EXACT:
+            self._models.refine(keyframes)
+            model = self._models.here
+            assert model is not None
+        self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
+        views = views_from(
+            model, keyframes, scale="arbitrary", normalize=False, undistorted=self._undistorted
+        )
+        return replace(views, growing=True, incremental=True)
+
+    def _finished(self, keyframes: Keyframes) -> Views | None:
+        """Return the place as it has grown; None if keyframes are missing or it is doubtful."""
+        models = self._models.all
+        count = len(keyframes.index)
+        if not models or models[0].num_reg_images() < GOOD_SHARE * count:
+            return None
+        self._models.refine(keyframes)
+        model = self._models.all[0]
+        if agreement(posed_features(model), self._models.pairs).doubtful:
+            return None
+        views = views_from(model, keyframes, scale="arbitrary", normalize=False)
+        self.measure("registered_share", len(views.index) / count)
+        self._name_left_out(keyframes, np.isin(keyframes.index, views.index), np.zeros(count, bool))
+        self._measure(model, views)
+        return replace(views, incremental=True)
