@@ -13,6 +13,7 @@ MODULES = {
     "av": "av",
     "fsspec": "fsspec",
     "gsplat": "gsplat",
+    "gtsam": "gtsam",
     "httpx": "httpx",
     "huggingface_hub": "huggingface-hub",
     "kornia": "kornia",

@@ -26,7 +26,6 @@ from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features, match
 from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd
-from stages.pose._growing_place import GrowingPlace
 from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
 from stages.pose._loops import RECENT, drifted_loop, early_end, plausible
@@ -41,6 +40,7 @@ from stages.pose._mapping import (
 from stages.pose._matching import COARSE_MATCHES, LOOPS, Pair, verify
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import RADIUS_PX
+from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._refinement import SmoothedImages, refine_observations
@@ -126,7 +126,7 @@ class GrowingModels:
         self._refines = True
         self._index: Array = np.zeros(0, np.int64)
         self._lenses = Lenses()
-        self._places: list[GrowingPlace] = []
+        self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
         self._tried_at = self._tried_join_at = 0
         self._smooth = SmoothedImages()
@@ -222,7 +222,7 @@ class GrowingModels:
         self._tried_at, self._tried_join_at = state["tried"]
         some = select(keyframes, np.isin(keyframes.index, self._index))
         self._places = [
-            GrowingPlace(self._model(some, rows, poses), *others)
+            PlaceModel(self._model(some, rows, poses), *others)
             for rows, poses, *others in state["places"]
         ]
 
@@ -260,9 +260,7 @@ class GrowingModels:
         self.features += [Features.none()] * (len(number) - len(self.features))
         return new
 
-    def _moved(
-        self, keyframes: Keyframes, place: GrowingPlace, now: list[int]
-    ) -> GrowingPlace | None:
+    def _moved(self, keyframes: Keyframes, place: PlaceModel, now: list[int]) -> PlaceModel | None:
         """Return a place with the keyframes that are left of it; None if these are too few."""
         rows = np.array([now[row] for row in place.rows])
         left = rows >= 0
@@ -330,7 +328,7 @@ class GrowingModels:
         return False
 
     def _register_in(
-        self, place: GrowingPlace, keyframes: Keyframes, pairs: list[Pair], row: int
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
     ) -> bool:
         """Add a keyframe to one place; return whether that was possible."""
         count = place.model.num_reg_images() + 1
@@ -366,7 +364,7 @@ class GrowingModels:
             self._settle(place, keyframes)
         return True
 
-    def _drifted_loop(self, place: GrowingPlace, keyframes: Keyframes, row: int) -> Loop | None:
+    def _drifted_loop(self, place: PlaceModel, keyframes: Keyframes, row: int) -> Loop | None:
         """Return the loop that a keyframe closes, if its ends disagree."""
         posed, shot = set(place.rows.tolist()), keyframes.shot
         pairs = [
@@ -381,7 +379,7 @@ class GrowingModels:
         camera = self._lenses.of(keyframes)[row]
         return drifted_loop(place.model, pairs, self.features[row].xy, camera, seed=self._seed)
 
-    def _close(self, place: GrowingPlace, keyframes: Keyframes, loop: Loop, row: int) -> bool:
+    def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop if the images confirm it; return whether they do."""
         if row + 1 - min(loop.early) <= LOOP:
             # Too short to drift: a pattern repeats itself.
@@ -410,7 +408,7 @@ class GrowingModels:
 
         The model is modified.
         """
-        mapper = self._mapper(GrowingPlace(model, 0), keyframes, pairs)
+        mapper = self._mapper(PlaceModel(model, 0), keyframes, pairs)
         posed = mapper.locate(row + 1)
         mapper.close()
         return posed and not shows_another_place(model, keyframes, row)
@@ -426,7 +424,7 @@ class GrowingModels:
     def _pairs_until(self, row: int) -> list[Pair]:
         return [pair for pair in self.pairs if pair.j <= row]
 
-    def _mapper(self, place: GrowingPlace, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
+    def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
         return Mapper(
             place.model,
             fill_cache(self.features, self._lenses.of(keyframes), pairs),
@@ -437,7 +435,7 @@ class GrowingModels:
         )
 
     def _refine(
-        self, place: GrowingPlace, keyframes: Keyframes, row: int, *, background: bool = False
+        self, place: PlaceModel, keyframes: Keyframes, row: int, *, background: bool = False
     ) -> None:
         """Refine a model as a whole, with the matches up to a keyframe."""
         self._apply_adjustment(place, keyframes, row)
@@ -449,7 +447,7 @@ class GrowingModels:
         mapper.close()
         place.refined_at, place.loop = place.model.num_reg_images(), False
 
-    def _apply_adjustment(self, place: GrowingPlace, keyframes: Keyframes, row: int) -> None:
+    def _apply_adjustment(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
         """Take over the result of an adjustment in the background, if there is one."""
         if place.adjustment is None:
             return
@@ -460,13 +458,13 @@ class GrowingModels:
         mapper.tidy()
         mapper.close()
 
-    def _refine_observations(self, place: GrowingPlace, keyframes: Keyframes) -> float:
+    def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
         radius = RADIUS_PX if self._front_end else round(RADIUS_PX / _scale(keyframes))
         return refine_observations(
             place.model, keyframes.images, place.refined, self._smooth, radius
         )
 
-    def _settle(self, place: GrowingPlace, keyframes: Keyframes) -> None:
+    def _settle(self, place: PlaceModel, keyframes: Keyframes) -> None:
         """Refine what a new keyframe changes in a model that is still small."""
         count = place.model.num_reg_images()
         if GROWN * place.converged_at <= count <= SMALL:
@@ -475,7 +473,7 @@ class GrowingModels:
             place.settle(refine_intrinsics=self._refines)
 
     def _converge(
-        self, place: GrowingPlace, keyframes: Keyframes, converged: float = CONVERGED
+        self, place: PlaceModel, keyframes: Keyframes, converged: float = CONVERGED
     ) -> None:
         if place.model.num_reg_images() <= SMALL:
             self._refine_observations(place, keyframes)
@@ -514,7 +512,7 @@ class GrowingModels:
 
     def _begun(
         self, keyframes: Keyframes, pairs: list[Pair], least: int, *, sure: bool
-    ) -> GrowingPlace | None:
+    ) -> PlaceModel | None:
         """Return a place of at least so many images; None if there is none.
 
         If it must be `sure`, only one that the matches do not contradict.
@@ -524,7 +522,7 @@ class GrowingModels:
         the matches contradict the first model.
         """
         known = keyframes.intrinsics is not None or bool(self._places)
-        found: dict[float, GrowingPlace] = {}
+        found: dict[float, PlaceModel] = {}
         for guess in FOCAL_GUESSES[: 1 if known or sure else None]:
             models = map_incrementally(
                 fill_database(self.features, self._lenses.of(keyframes, guess), pairs),
@@ -536,7 +534,7 @@ class GrowingModels:
                 refine_distortion=False,
             )
             if models and models[0].num_reg_images() >= least:
-                place = GrowingPlace(models[0], models[0].num_reg_images())
+                place = PlaceModel(models[0], models[0].num_reg_images())
                 self._converge(place, keyframes)
                 if not place.model.num_points3D():
                     # They have all ended up behind the cameras.
@@ -564,8 +562,8 @@ class GrowingModels:
                 return
 
     def _joined(
-        self, keyframes: Keyframes, larger: GrowingPlace, smaller: GrowingPlace, row: int
-    ) -> GrowingPlace | None:
+        self, keyframes: Keyframes, larger: PlaceModel, smaller: PlaceModel, row: int
+    ) -> PlaceModel | None:
         """Return one place with the keyframes of both; None if they are two.
 
         Each may know what the other only glimpsed, as through a door: so keyframes of one are added
@@ -574,7 +572,7 @@ class GrowingModels:
         to_larger = None
         for extended, other in ((smaller, larger), (larger, smaller)):
             model = copy(extended.model)
-            mapper = self._mapper(GrowingPlace(model, 0), keyframes, self._pairs_until(row))
+            mapper = self._mapper(PlaceModel(model, 0), keyframes, self._pairs_until(row))
             matches = self._matches(extended, other)
             common = sum(mapper.register(one + 1) for one, _ in matches.most_common(RETRIED))
             mapper.close()
@@ -586,18 +584,18 @@ class GrowingModels:
                 break
         if to_larger is None:
             return None
-        moved = GrowingPlace(copy(smaller.model), 0)
+        moved = PlaceModel(copy(smaller.model), 0)
         moved.model.transform(to_larger)
         rows = np.concatenate([larger.rows, smaller.rows])
         order = np.argsort(rows)
         poses = np.concatenate([larger.T_camera_world, moved.T_camera_world])[order]
-        both = GrowingPlace(self._model(keyframes, rows[order], poses), len(rows))
+        both = PlaceModel(self._model(keyframes, rows[order], poses), len(rows))
         both.bent, both.judged_at = larger.bent, larger.judged_at
         self._refine(both, keyframes, row)
         second = np.isin(np.arange(len(self._index)), smaller.rows)
         return both if show_one_place(both.model, keyframes, second) else None
 
-    def _matches(self, one: GrowingPlace, other: GrowingPlace) -> Counter[int]:
+    def _matches(self, one: PlaceModel, other: PlaceModel) -> Counter[int]:
         """Return how well keyframes of the second place match the first one."""
         rows, others = set(one.rows.tolist()), set(other.rows.tolist())
         matches: Counter[int] = Counter()

@@ -2,6 +2,8 @@
 
 import threading
 from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
 
 import cv2
 import numpy as np
@@ -9,11 +11,12 @@ import pycolmap
 import pytest
 
 from pipeline.contract import Context, Keyframes, Views, Warn
+from pipeline.worker_process import WorkerProcess
 from stages.pose import _growing_models, odometry
 from stages.pose._adjustment import solve
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._colmap_stage import silence_colmap
-from stages.pose._growing_place import GrowingPlace
+from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from tests.stages.pose.test_growing_models import grown, poses, walked
 from tests.stages.pose.test_pose import keyframes as keyframes_with
@@ -140,7 +143,7 @@ def test_a_lens_that_the_mapper_would_refuse_is_not_kept() -> None:
             if seen.has_point3D():
                 seen.xy = image.project_point(model.point3D(seen.point3D_id).xyz)
     assert solve(model, refine_intrinsics=True) < 1e-6
-    place = GrowingPlace(model, 8, bent=True)
+    place = PlaceModel(model, 8, bent=True)
     place.settle(refine_intrinsics=True)
     assert not place.bent
     assert place.model.cameras[1].params[3] == 0
@@ -151,5 +154,14 @@ def test_a_model_without_points_has_no_loss() -> None:
     model = synthetic()
     for point_id in model.point3D_ids():
         model.delete_point3D(point_id)
-    GrowingPlace(model, 8).converge(1e-4, refine_intrinsics=True)
+    PlaceModel(model, 8).converge(1e-4, refine_intrinsics=True)
     assert solve(model, refine_intrinsics=True) == np.inf
+
+
+def test_what_colmap_logs_is_not_the_reason_for_a_crash(tmp_path: Path) -> None:
+    """The adjustment in the background cannot be silenced."""
+    said = "Illegal instruction\nI20260101 02:15:36.252801 1399 timer.cc:90] Elapsed time: 0.024\n"
+    (tmp_path / "log").write_text(said, encoding="utf-8")
+    with (tmp_path / "log").open() as log:
+        worker = SimpleNamespace(log=log.fileno())
+        assert WorkerProcess.last_line(worker) == "Illegal instruction"

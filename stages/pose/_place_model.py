@@ -18,7 +18,7 @@ from stages.pose._model_arrays import poses_of
 
 pycolmap = later("pycolmap")
 
-__all__ = ["GrowingPlace"]
+__all__ = ["PlaceModel"]
 
 BENT = 1.001
 """Factor on the loss from which a lens has distortion. Measured on a rendered arc, 9 to 27 images:
@@ -33,7 +33,7 @@ SETTLING = 7
 
 
 @dataclass
-class GrowingPlace:
+class PlaceModel:
     """A model; image id i + 1 is keyframe i."""
 
     model: pycolmap.Reconstruction
