@@ -30,7 +30,8 @@ from pipeline.errors import SYSTEM_PACKAGES
 __all__ = ["Finding", "examine"]
 
 NEEDED = (
-    "av", "cv2", "gsplat", "numba", "numpy", "pyarrow", "pycolmap", "open3d", "scipy", "torch",
+    "av", "cv2", "gsplat", "gtsam", "numba", "numpy", "pyarrow", "pycolmap", "open3d", "scipy",
+    "torch",
 )  # fmt: skip
 OPTIONAL = {
     "decord": "pip install 'reel3d[decord]'",
