@@ -338,7 +338,7 @@ class GrowingModels:
         if loop := self._drifted_loop(place, keyframes, row):
             closed = self._close(place, keyframes, loop, row)
             if not closed:
-                # These would make the trajectory jump.
+                # Matches with early images would make the trajectory jump.
                 pairs = [pair for pair in pairs if pair.j != row or row - pair.i <= RECENT]
         goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
         if not (goes_on or closed or self._returns_to(copy(place.model), keyframes, pairs, row)):
@@ -374,13 +374,11 @@ class GrowingModels:
             and pair.i in posed
             and (row - pair.i > RECENT or shot[pair.i] == shot[row])
         ]
-        if not any(row - pair.i > RECENT for pair in pairs):
-            return None
         camera = self._lenses.of(keyframes)[row]
         return drifted_loop(place.model, pairs, self.features[row].xy, camera, seed=self._seed)
 
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
-        """Close a loop if the images confirm it; return whether they do."""
+        """Close a loop that drift explains and the images confirm; return True if closed."""
         if row + 1 - min(loop.early) <= LOOP:
             # Too short to drift: a pattern repeats itself.
             return False
@@ -393,10 +391,10 @@ class GrowingModels:
         if not possible:
             times = keyframes.pts_ns[[loop.early[0] - 1, row]].tolist()
             self.twins = self.twins or (times[0], times[1])
-            # The user is told; kept, they would cause the finished model to be made again.
+            # A warning is issued. Drop these matches, or the final check would reject the model.
             self.pairs = [p for p in self.pairs if p.j != row or p.i + 1 not in loop.early]
             return False
-        # Its result would undo this.
+        # A pending adjustment would undo the correction.
         place.adjustment = None
         close_loop(place.model, loop)
         return True

@@ -101,9 +101,9 @@ class Odometry(StructureFromMotion[C]):
             PartNotMade: The stream has ended and there is no place.
         """
         keyframes = with_usable_intrinsics(keyframes)
-        told = self._models.twins is not None
+        warned = self._models.twins is not None
         self._models.add(keyframes)
-        if self._models.twins and not told:
+        if self._models.twins and not warned:
             first_s, second_s = (pts_ns / 1e9 for pts_ns in self._models.twins)
             self.warn(
                 f"the views at {first_s:.1f} s and {second_s:.1f} s look the same, but the camera "
