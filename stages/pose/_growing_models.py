@@ -28,7 +28,7 @@ from stages.pose._features import Features, match
 from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd
 from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
-from stages.pose._loops import RECENT, drifted_loop, early_end, plausible
+from stages.pose._loops import LOOP, RECENT, drifted_loop, early_end, plausible, returns_to
 from stages.pose._mapping import (
     GROWN,
     Mapper,
@@ -44,7 +44,7 @@ from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._refinement import SmoothedImages, refine_observations
-from stages.pose._same_place import show_one_place, shows_another_place
+from stages.pose._same_place import show_one_place
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -66,8 +66,6 @@ FIRST_SHARE = 0.75
 """Share of them that it must hold."""
 RETRIED = 10
 """Number of earlier keyframes that a new one may bring into the model."""
-LOOP = 16
-"""Distance of two matching keyframes from which the camera has come back."""
 LEAST_COMMON = 2
 """Minimum number of keyframes of one place that must fit into another model to join them."""
 SMALL = 60
@@ -335,7 +333,8 @@ class GrowingModels:
         if count >= (1 + MEANWHILE) * place.refined_at:
             self._apply_adjustment(place, keyframes, row - 1)
         closed = False
-        if loop := self._drifted_loop(place, keyframes, row):
+        xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
+        if loop := drifted_loop(place.model, keyframes, row, pairs, xy, camera, seed=self._seed):
             closed = self._close(place, keyframes, loop, row)
             if not closed:
                 # Matches with early images would make the trajectory jump.
@@ -364,19 +363,6 @@ class GrowingModels:
             self._settle(place, keyframes)
         return True
 
-    def _drifted_loop(self, place: PlaceModel, keyframes: Keyframes, row: int) -> Loop | None:
-        """Return the loop that a keyframe closes, if its ends disagree."""
-        posed, shot = set(place.rows.tolist()), keyframes.shot
-        pairs = [
-            pair
-            for pair in self.pairs
-            if pair.j == row
-            and pair.i in posed
-            and (row - pair.i > RECENT or shot[pair.i] == shot[row])
-        ]
-        camera = self._lenses.of(keyframes)[row]
-        return drifted_loop(place.model, pairs, self.features[row].xy, camera, seed=self._seed)
-
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop that drift explains and the images confirm; return True if closed."""
         if row + 1 - min(loop.early) <= LOOP:
@@ -402,14 +388,10 @@ class GrowingModels:
     def _returns_to(
         self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
     ) -> bool:
-        """Return whether a keyframe shows the place of a model, not just a thing in it.
-
-        The model is modified.
-        """
-        mapper = self._mapper(PlaceModel(model, 0), keyframes, pairs)
-        posed = mapper.locate(row + 1)
-        mapper.close()
-        return posed and not shows_another_place(model, keyframes, row)
+        cache = fill_cache(self.features, self._lenses.of(keyframes), pairs)
+        return returns_to(
+            model, cache, keyframes, row, seed=self._seed, refine_intrinsics=self._refines
+        )
 
     def _partners(self, row: int) -> list[int]:
         """Return the earlier keyframes that match one."""

@@ -1,4 +1,4 @@
-"""Finds the drift of a growing model where the camera returns to what it saw long before.
+"""Finds the drift of a model where the camera returns to what it saw long before.
 
 The new image is located twice: among the points of the recent images, and among those of the early
 ones. A mapper would take the pose with more points; the trajectory would jump there, and what lies
@@ -12,17 +12,28 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.contract import Array
+from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert, rotation_angle_deg
-from stages.pose._mapping import POSE_ERROR_PX, POSE_INLIERS
+from stages.pose._mapping import POSE_ERROR_PX, POSE_INLIERS, Mapper
 from stages.pose._matching import Pair
 from stages.pose._pose_graph import Loop
+from stages.pose._same_place import shows_another_place
 
 pycolmap = later("pycolmap")
 
-__all__ = ["RECENT", "drifted_loop", "early_end", "plausible"]
+__all__ = [
+    "LOOP",
+    "RECENT",
+    "drifted_loop",
+    "early_end",
+    "plausible",
+    "returns_to",
+    "twins_warning",
+]
 
+LOOP = 16
+"""Distance of two matching keyframes from which the camera has come back."""
 RECENT = 8
 """Number of keyframes before a new one that are the recent end of a loop."""
 FITS = 0.5
@@ -59,21 +70,33 @@ class _Located:
 
 def drifted_loop(
     model: pycolmap.Reconstruction,
+    keyframes: Keyframes,
+    row: int,
     pairs: list[Pair],
     xy: Array,
     camera: pycolmap.Camera,
     *,
     seed: int,
 ) -> Loop | None:
-    """Return the loop that a new keyframe closes; None if there is none, or its ends agree.
+    """Return the loop that a keyframe closes; None if there is none, or its ends agree.
 
     Args:
-        model: Model without the keyframe; image id i + 1 is keyframe i.
-        pairs: Matches of the keyframe, which is `j` of each, with images of the model.
+        model: Model of the keyframes before it; image id i + 1 is keyframe i.
+        keyframes: All keyframes.
+        row: The keyframe.
+        pairs: Verified matches.
         xy: Its keypoints, [N, 2] px.
         camera: Its camera.
         seed: Seed of the random choices.
     """
+    posed, shot = set(model.reg_image_ids()), keyframes.shot
+    pairs = [
+        pair
+        for pair in pairs
+        if pair.j == row
+        and pair.i + 1 in posed
+        and (row - pair.i > RECENT or shot[pair.i] == shot[row])
+    ]
     xy = xy.astype(np.float64)
     early = _located(model, [p for p in pairs if p.j - p.i > RECENT], xy, camera, seed)
     if early is None:
@@ -102,7 +125,7 @@ def drifted_loop(
 
 def plausible(model: pycolmap.Reconstruction, loop: Loop) -> bool:
     """Return whether drift can explain a loop; otherwise two places look the same."""
-    around = [i for i in sorted(model.reg_image_ids()) if i >= max(loop.early)]
+    around = [i for i in sorted(model.reg_image_ids()) if max(loop.early) <= i <= max(loop.recent)]
     centers = np.array([model.image(i).projection_center() for i in around])
     way = np.linalg.norm(np.diff(centers, axis=0), axis=1).sum()
     drift = invert(loop.T_drifted_camera) @ loop.T_world_camera
@@ -118,6 +141,33 @@ def early_end(model: pycolmap.Reconstruction, loop: Loop, beside: int) -> pycolm
         if min(abs(image_id - one) for one in loop.early) > beside or image_id >= min(loop.recent):
             early.deregister_frame(image_id)
     return early
+
+
+def returns_to(
+    model: pycolmap.Reconstruction,
+    cache: pycolmap.DatabaseCache,
+    keyframes: Keyframes,
+    row: int,
+    *,
+    seed: int,
+    refine_intrinsics: bool,
+) -> bool:
+    """Return whether a keyframe shows the place of a model, not just a thing in it.
+
+    The model is modified. The `cache` holds the matches that the keyframe is located with.
+    """
+    mapper = Mapper(model, cache, seed=seed, refine_intrinsics=refine_intrinsics)
+    posed = mapper.locate(row + 1)
+    mapper.close()
+    return posed and not shows_another_place(model, keyframes, row)
+
+
+def twins_warning(pts_ns: tuple[int, int]) -> str:
+    """Return the warning about two keyframes that look the same, but close no `plausible` loop."""
+    return (
+        f"the views at {pts_ns[0] / 1e9:.1f} s and {pts_ns[1] / 1e9:.1f} s look the same, but the "
+        "camera was tracked too far away to have returned; if they are one place, it appears twice"
+    )
 
 
 def _located(

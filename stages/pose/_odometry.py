@@ -16,6 +16,7 @@ from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
+from stages.pose._loops import twins_warning
 from stages.pose._structure import (
     GOOD_SHARE,
     Attempt,
@@ -66,7 +67,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 6
+    version = 7
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -104,11 +105,7 @@ class Odometry(StructureFromMotion[C]):
         warned = self._models.twins is not None
         self._models.add(keyframes)
         if self._models.twins and not warned:
-            first_s, second_s = (pts_ns / 1e9 for pts_ns in self._models.twins)
-            self.warn(
-                f"the views at {first_s:.1f} s and {second_s:.1f} s look the same, but the camera "
-                "was tracked too far away to have returned; if they are one place, it appears twice"
-            )
+            self.warn(twins_warning(self._models.twins))
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)

@@ -44,8 +44,10 @@ from stages.pose._failure_reasons import (
 from stages.pose._features import Features
 from stages.pose._front_end import FrontEnd
 from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
+from stages.pose._loops import twins_warning
 from stages.pose._mapping import fill_database, map_globally, map_incrementally
 from stages.pose._matching import Pair, choose_pairs, verify
+from stages.pose._open_loops import close_open_loops
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import compile_kernels
 from stages.pose._places import join_places, reconstruct_places, select
@@ -122,6 +124,8 @@ class _Reconstruction:
     """Whether moving objects had to be used as well."""
     apart: frozenset[int] = frozenset()
     """Keyframes of other places that matched, and that the model held at first."""
+    twins: tuple[int, int] | None = None
+    """Times of two keyframes that the mapper took for one view, too far apart for a loop, ns."""
 
     @property
     def index(self) -> Array:
@@ -142,7 +146,7 @@ class _Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 5
+    version = 6
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -219,6 +223,8 @@ class StructureFromMotion(ColmapStage[C]):
                 "what is left of the pictures without the things that move is too little for the "
                 "poses: they come from the whole pictures"
             )
+        if place.twins:
+            self.warn(twins_warning(place.twins))
         if verdict.doubtful:
             self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
@@ -285,7 +291,7 @@ class StructureFromMotion(ColmapStage[C]):
         ):
             raise PartNotMade(reason if matched.evidence.no_parallax else reason + self.otherwise)
         held = set(best.models[0].reg_image_ids())
-        model, verdict = self._judged(best, keyframes)
+        model, verdict, twins = self._judged(best, keyframes)
         if not model.num_points3D():
             raise PartNotMade(
                 f"no poses of the {len(keyframes.index)} keyframes agree with their images: mask "
@@ -298,28 +304,47 @@ class StructureFromMotion(ColmapStage[C]):
             verdict=verdict,
             unmasked=masked and not best.masked,
             apart=frozenset(i - 1 for i in held.difference(model.reg_image_ids())),
+            twins=twins,
         )
 
     def _judged(
         self, attempt: Attempt, keyframes: Keyframes
-    ) -> tuple[pycolmap.Reconstruction, Agreement]:
+    ) -> tuple[pycolmap.Reconstruction, Agreement, tuple[int, int] | None]:
         """Adjust a model and compare it with the images; if they disagree, try alternatives.
 
         Returns:
-            The first model that agrees, else that of the given attempt, with its comparison.
+            The first model that agrees, else that of the given attempt, with its loops closed; its
+            comparison; and its `_Reconstruction.twins`.
         """
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)
-        count = model.num_points3D()
+        count, jumped = model.num_points3D(), verdict.jumps
         if verdict.doubtful or not count:
-            for other, known, refines in self._other_ways(attempt, keyframes, verdict):
+            for other, known, refined in self._other_ways(attempt, keyframes, verdict):
                 if other.views >= GOOD_SHARE * attempt.views:
-                    second = self._adjusted(other, known, refines=refines)
+                    second = self._adjusted(other, known, refines=refined)
                     # Nothing is left to contradict a model whose points were all rejected.
                     least = max(LEFT_SHARE * count, 1)
                     if not second[1].doubtful and second[0].num_points3D() >= least:
-                        return second
-        return model, verdict
+                        (model, verdict), keyframes, refines = second, known, refined
+                        break
+        if verdict.jumps or not model.num_points3D():
+            return model, verdict, None
+        matched = attempt.matched
+        closed, twins = close_open_loops(
+            model,
+            keyframes,
+            matched.features,
+            matched.pairs,
+            overlap=self.config.overlap,
+            seed=self.context.seed,
+        )
+        if closed is not model:
+            model, verdict = self._adjusted(
+                replace(attempt, models=[closed]), keyframes, refines=refines
+            )
+        # What did not mislead the mapper, such as a pattern on a wall, needs no warning.
+        return model, verdict, twins if jumped else None
 
     def _adjusted(
         self, attempt: Attempt, keyframes: Keyframes, *, refines: bool

@@ -1,4 +1,4 @@
-"""Loops of a growing model: drift is distributed, and what only looks like a loop is not closed."""
+"""Loops: drift is distributed, and what only looks like a loop is not closed."""
 
 import threading
 from dataclasses import replace
@@ -10,9 +10,9 @@ import numpy as np
 import pycolmap
 import pytest
 
-from pipeline.contract import Context, Keyframes, Views, Warn
+from pipeline.contract import Context, Keyframes, Loss, Views, Warn
 from pipeline.worker_process import WorkerProcess
-from stages.pose import _growing_models, odometry
+from stages.pose import _growing_models, colmap, odometry
 from stages.pose._adjustment import solve
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._colmap_stage import silence_colmap
@@ -59,13 +59,20 @@ def stretched(keyframes: Keyframes, width: int) -> Keyframes:
     )
 
 
-@pytest.mark.parametrize("width", [304, pytest.param(336, marks=pytest.mark.slow)])
-def test_drift_is_distributed_around_a_loop(rooms: Scene, width: int) -> None:
+@pytest.fixture(scope="module")
+def there_and_back(rooms: Scene) -> tuple[Keyframes, np.ndarray]:
     """The camera turns on the spot at the end, where recent images have few points."""
     there = ((1.0, 0, 60), (2.6, 0.1, 55), (4.6, 0, 90), (6.4, 0.5, 95), (7.7, 0.2, 150))
     back = ((7.8, -0.5, 215), (6.6, -0.6, 255), (4.6, 0, 270), (2.3, -0.5, 275), (1.0, -0.3, 330))
     again = ((1.0, 0, 420), (2.0, 0.1, 415))
-    shown, true = walked(rooms, (*there, *back, *again), lambda last: [*range(0, last, 12)])
+    return walked(rooms, (*there, *back, *again), lambda last: [*range(0, last, 12)])
+
+
+@pytest.mark.parametrize("width", [304, pytest.param(336, marks=pytest.mark.slow)])
+def test_drift_is_distributed_around_a_loop(
+    there_and_back: tuple[Keyframes, np.ndarray], width: int
+) -> None:
+    shown, true = there_and_back
     shown = stretched(shown, width)
     models = grown(until(shown, 46))
     assert trajectory_error(poses(models), true[:46]).percent > 0.7
@@ -74,10 +81,45 @@ def test_drift_is_distributed_around_a_loop(rooms: Scene, width: int) -> None:
     assert models.twins is None
 
 
-@pytest.mark.parametrize("refine", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_equal_rooms_in_a_row_are_no_loop(refine: bool) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("width", [308, 312])
+def test_the_loop_of_a_file_is_closed_where_the_mapper_jumps(
+    there_and_back: tuple[Keyframes, np.ndarray], width: int
+) -> None:
+    """Mapped from neighbors alone, the path is 1.2 and 0.6 % off."""
+    shown, true = there_and_back
+    events = list[object]()
+    stage = colmap.Model(colmap.Config())
+    stage.open(Context(report=events.append))
+    views = stage.process(stretched(shown, width))
+    assert isinstance(views, Views)
+    assert trajectory_error(views.T_world_camera, true).percent < 0.2
+    assert not [one for one in events if isinstance(one, Warn | Loss)]
+
+
+@pytest.fixture(scope="module")
+def equal_rooms() -> tuple[Keyframes, np.ndarray]:
     stations = ((1.0, -0.3, 35), (3.2, 0, 55), (4.6, 0, 75), (5.6, -0.3, 40), (7.8, 0, 55))
-    shown, true = walked(rooms_in_a_row((11, 11), 320), stations, lambda last: [*range(0, last, 7)])
+    return walked(rooms_in_a_row((11, 11), 320), stations, lambda last: [*range(0, last, 7)])
+
+
+@pytest.mark.slow
+def test_equal_rooms_of_a_file_are_no_loop(equal_rooms: tuple[Keyframes, np.ndarray]) -> None:
+    shown, true = equal_rooms
+    events = list[object]()
+    stage = colmap.Model(colmap.Config())
+    stage.open(Context(report=events.append))
+    views = stage.process(shown)
+    assert isinstance(views, Views)
+    assert trajectory_error(views.T_world_camera, true).percent < 0.1
+    assert ["look the same" in one.text for one in events if isinstance(one, Warn)] == [True]
+
+
+@pytest.mark.parametrize("refine", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_equal_rooms_in_a_row_are_no_loop(
+    equal_rooms: tuple[Keyframes, np.ndarray], refine: bool
+) -> None:
+    shown, true = equal_rooms
     events = list[object]()
     stage = odometry.Model(odometry.Config(growth=1, refine=refine))
     stage.open(Context(report=events.append))
