@@ -14,7 +14,8 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.action._planar import NOISE_PX, PlanarFit
+from stages._geometry.plane_and_parallax import fundamental_matrix, sampson_distance
+from stages.action._planar import PlanarFit
 from stages.action._samples import FlowSamples
 
 __all__ = ["object_evidence"]
@@ -48,22 +49,6 @@ TEXTURED = 0.15
 """Weight below which a sample is ignored."""
 
 
-CHOOSING = 300
-"""Approximate maximum number of samples used to select the epipole."""
-
-
-def _epipoles() -> Array:
-    """Return candidate epipoles [M, 3], homogeneous: in and around the image, and at infinity."""
-    x, y = np.meshgrid(np.linspace(-0.75, 0.75, 9), np.linspace(-0.45, 0.45, 7))
-    near = np.stack([x.ravel(), y.ravel(), np.ones(x.size)], axis=1)
-    angle = np.arange(24) * np.pi / 24
-    far = np.stack([np.cos(angle), np.sin(angle), np.zeros(24)], axis=1)
-    return np.concatenate([near, far])
-
-
-EPIPOLES = _epipoles()
-
-
 def object_evidence(samples: FlowSamples, fit: PlanarFit) -> float:
     """Return the confidence, 0..1, that an object in the pair moves independently.
 
@@ -81,8 +66,9 @@ def object_evidence(samples: FlowSamples, fit: PlanarFit) -> float:
     if size > MOVING_PX[0] * pixel:
         flat = float(np.median(length)) < FLAT * size
         nearest = DEPTH[0 if flat else 1] * size
-        across = _across(at, residual, NOISE_PX * pixel)
-        strange = np.maximum(across, length - nearest)
+        across = pixel * _across(at / pixel, samples.flow[seen] / pixel, fit.fitted[seen] / pixel)
+        # What follows the dominant motion is no object, whatever the lines of few samples are.
+        strange = np.maximum(np.minimum(across, length), length - nearest)
     noise = float(np.median(strange))
     least = float(np.interp(size / pixel, MOVING_PX, LEAST_PX)) * pixel
     limit = max(least, TIMES_NOISE * noise, OF_MOTION * size)
@@ -98,18 +84,16 @@ def object_evidence(samples: FlowSamples, fit: PlanarFit) -> float:
     return float(strength.max() / (strength.max() + HALF_SURE))
 
 
-def _across(at: Array, residual: Array, noise: float) -> Array:
-    """Return the residuals [N] across the epipolar lines of the best-fitting epipole."""
-    few = slice(None, None, 1 + len(at) // CHOOSING)
-    across = _across_each(EPIPOLES, at[few], residual[few])
-    scale = max(float(np.median(np.linalg.norm(residual, axis=1))), noise)
-    best = int(np.argmin((across / (across + scale)).sum(axis=1)))
-    return _across_each(EPIPOLES[best : best + 1], at, residual)[0]
+def _across(at: Array, flow: Array, fitted: Array) -> Array:
+    """Return the distances [N] of samples from their epipolar lines; 0 if these are unknown.
 
-
-def _across_each(epipoles: Array, at: Array, residual: Array) -> Array:
-    """Return the residual lengths [M, N] across the lines to each epipole."""
-    dx = epipoles[:, :1] - epipoles[:, 2:] * at[:, 0]
-    dy = epipoles[:, 1:2] - epipoles[:, 2:] * at[:, 1]
-    across = np.abs(dx * residual[:, 1] - dy * residual[:, 0])
-    return across / np.maximum(np.hypot(dx, dy), 1e-9)
+    All arguments are [N, 2] in pixels of the flow. The residuals of the planar fit would not do: it
+    bends towards near things, and so leaves residuals across the lines.
+    """
+    here, there = at - flow / 2, at + flow / 2
+    H, _ = cv2.findHomography(at - fitted / 2, at + fitted / 2)
+    F = None if H is None else fundamental_matrix(H, here, there, 1.0)
+    if F is None:
+        return np.zeros(len(at))
+    # The Sampson distance divides the error between both frames.
+    return np.sqrt(2) * sampson_distance(F, *here.T, *there.T)

@@ -118,7 +118,7 @@ class Model(Stage[Config]):
     """
 
     scope = "stream"
-    version = 5
+    version = 6
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)

@@ -16,6 +16,7 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array
+from stages._geometry.plane_and_parallax import fundamental_matrix, sampson_distance
 from stages._geometry.vector_fields import masked
 from stages.segment._change import (
     Change,
@@ -25,7 +26,6 @@ from stages.segment._change import (
     exposure,
     swept_change,
 )
-from stages.segment._epipolar import fundamental_matrix, sampson_distance
 from stages.segment._patches import matters
 
 __all__ = ["SURE", "MotionEvidence", "changed_since", "evidence_of_motion"]

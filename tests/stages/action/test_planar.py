@@ -137,6 +137,24 @@ def test_parallax_is_no_object() -> None:
     assert evidence(seen(move=(0.05, 0, 0), depth=near)) < 0.2
 
 
+@pytest.mark.parametrize("chest", [0.0, 0.2])
+def test_a_near_corner_that_bends_the_planar_fit_is_no_object(chest: float) -> None:
+    v, u = np.mgrid[:H, :W]
+    near = np.maximum(0.25 + 0.6 * np.maximum(0.5 - u / W, 0), 1.6 * (v / H - 0.5))
+    near[110:, :100] += chest
+    flow = seen(move=(0.1, 0, 0), depth=1 / near)
+    assert evidence(flow) < 0.2
+    assert evidence(with_object(flow, (0, 6))) > 0.8
+
+
+@pytest.mark.parametrize("rows", [slice(88, 89), slice(0, H, 90)])
+def test_samples_on_lines_determine_no_epipole_and_show_no_object(rows: slice) -> None:
+    flow, sure = np.full((H, W, 2), np.nan, np.float32), np.zeros((H, W), np.float32)
+    flow[rows, ::4], sure[rows, ::4] = (3, 0), 1
+    samples = sample_flow(flow, sure, IMAGE)
+    assert object_evidence(samples, fit_plane(samples)) == 0
+
+
 def test_samples_sit_on_texture_and_are_free_of_the_size() -> None:
     image = np.full((H, W, 3), 128, np.uint8)
     image[:, 100:104] = 250

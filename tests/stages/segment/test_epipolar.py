@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from stages.segment._epipolar import fundamental_matrix, sampson_distance
+from stages._geometry.plane_and_parallax import fundamental_matrix, sampson_distance
 from tests.support.scenes.geometry import turn
 
 K = np.array([[260.0, 0, 160], [0, 260, 90], [0, 0, 1]])
