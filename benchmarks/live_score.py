@@ -11,12 +11,13 @@ import pyarrow.parquet as pq
 from scipy.spatial import cKDTree
 from scipy.spatial.transform import Rotation
 
-from benchmarks.live_films import Filmed
+from benchmarks.live_films import CELL_M, Filmed
 from benchmarks.live_run import CLOUD, TRAJECTORY, State, Watched
 from pipeline.contract import Array
 from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import align_cameras
 from tests.support.scenes import Similarity, cloud_score, trajectory_error
+from tests.support.scenes.geometry import Solids
 
 __all__ = [
     "GRACE_S",
@@ -29,6 +30,7 @@ __all__ = [
     "keyframe_delays",
     "metrics",
     "present",
+    "surface_delays",
     "tracked",
 ]
 
@@ -38,6 +40,8 @@ GRACE_S = 3.0
 FEWEST = 5
 """Poses from which a trajectory has an error."""
 MOST_POINTS = 20_000
+TILE_M, LEAST_M2 = 1.0, 0.04
+"""Longest side of a surface, and its smallest visible area."""
 
 
 class Trajectory:
@@ -123,15 +127,46 @@ def delays(film: Filmed, clouds: list[tuple[float, Array]], seconds: float) -> A
 
     Only points that are in the last cloud count; what is missing there lowers its F-score.
     """
+    rows, _ = _sampled(film, seconds, MOST_POINTS)
+    there_s, last = _first_present(film.surface[rows], clouds)
+    return np.maximum(there_s - film.twice_s[rows], 0)[last]
+
+
+def surface_delays(
+    film: Filmed,
+    solids: Solids,
+    clouds: list[tuple[float, Array]],
+    seconds: float,
+) -> Array:
+    """Return how long after half of it was seen twice half of each surface was in the cloud, s.
+
+    A surface is a face of a thing, or a tile of a large one. Infinite for those that never were.
+    """
+    rows, every = _sampled(film, seconds, 4 * MOST_POINTS)
+    tile = solids.tiles(film.surface[rows], TILE_M)
+    there_s, _ = _first_present(film.surface[rows], clouds)
+    late_s = []
+    for number in np.flatnonzero(np.bincount(tile) * every * CELL_M**2 >= LEAST_M2):
+        there, twice = (np.sort(at_s[tile == number]) for at_s in (there_s, film.twice_s[rows]))
+        late_s.append(max(there[len(there) // 2] - twice[len(twice) // 2], 0))
+    return np.array(late_s)
+
+
+def _sampled(film: Filmed, seconds: float, most: int) -> tuple[Array, int]:
+    """Return about `most` rows of the points that were seen twice, and their stride."""
     rows = np.flatnonzero(film.twice_s <= seconds)
-    rows = rows[:: max(1, len(rows) // MOST_POINTS)]
-    surface, twice_s = film.surface[rows], film.twice_s[rows]
-    there_s = np.full(len(rows), np.inf)
-    last = np.zeros(len(rows), np.bool_)
+    every = max(1, len(rows) // most)
+    return rows[::every], every
+
+
+def _first_present(surface: Array, clouds: list[tuple[float, Array]]) -> tuple[Array, Array]:
+    """Return when points [N, 3] were first in a cloud, s, and which are in the last one."""
+    there_s = np.full(len(surface), np.inf)
+    last = np.zeros(len(surface), np.bool_)
     for at_s, xyz in clouds:
         last = present(surface, xyz)
         there_s[last] = np.minimum(there_s[last], at_s)
-    return np.maximum(there_s - twice_s, 0)[last]
+    return there_s, last
 
 
 def keyframe_delays(run: Watched, film: Filmed) -> Array:

@@ -19,12 +19,13 @@ from benchmarks.live_score import (
     f_score,
     found_again_s,
     growing,
+    surface_delays,
     tracked,
 )
 from stages._formats.ply_writer import write_ply
 from tests.support import scenes
 from tests.support.rtsp_server import Film
-from tests.support.scenes.geometry import rigid, turn
+from tests.support.scenes.geometry import BOX, Solids, rigid, turn
 from tests.support.scenes.staged import staged
 
 SCALE, R, SHIFT = 0.4, turn(0.5, -0.2, 0.1), np.array([1.0, 2.0, -3.0])
@@ -107,6 +108,17 @@ def test_a_surface_is_late_by_what_lies_between_two_clouds(run, film):
     assert f_score(film, made[-1][1], 5.0) == pytest.approx(2 * 5 / 9 / (1 + 5 / 9), abs=0.03)
 
 
+def test_each_tile_of_a_wall_counts_once_half_of_it_is_there(film):
+    pose = rigid(np.eye(3), np.array([2.495, 0.0, 3.1]))
+    wall = Solids(
+        kind=np.array([BOX]), half_m=np.array([[2.5, 0.5, 0.1]]), T_world_solid=pose[None]
+    )
+    # The middle of each tile is seen twice at 1.1, 3.1, ... s.
+    made = [(at_s, film.surface[film.surface[:, 0] < x]) for at_s, x in ((2, 1.2), (7, 2.7))]
+    late_s = surface_delays(film, wall, made, SECONDS)
+    assert late_s == pytest.approx([0.9, 3.9, 1.9, np.inf, np.inf], abs=0.05)
+
+
 def test_lost_and_found_again(run, film):
     assert found_again_s(run, film) == pytest.approx(8.5 - 6.5)
     # Of the keyframes up to 7 s, those between 3.5 and 6.5 s show nothing.
@@ -173,7 +185,7 @@ def test_a_row_has_a_cell_for_each_head():
     result = Result(
         name="arc", kind="", dropped_share=0.0, cpu_ms={"main": 9.0}, tracked_share=1.0,
         live_error_percent=0.1, error_percent=0.01, delay_s=(1.0, 2.0), in_time_share=0.99,
-        live_f=0.8, f=0.9, slowest_s=2.0,
+        live_f=0.8, f=0.9, slowest_s=2.0, surfaces=(9, 1, 0),
         file_f=0.9, found_again_s=float("nan"), places=1, psnr_db=30.0, code=0, rest_s=9.0,
         sum_ms=3.0,
     )  # fmt: skip

@@ -65,6 +65,25 @@ class Solids:
                 nearest = np.minimum(nearest, _distance_m(self.kind[i], self.half_m[i], local))
         return nearest
 
+    def tiles(self, points: np.ndarray, side_m: float) -> np.ndarray:
+        """Number the pieces of surface that world points ``[N, 3]`` lie on, ``int64 [N]``.
+
+        Each face of a box is divided into equal tiles whose sides are at most ``side_m`` long; a
+        sphere is divided as its bounding box.
+        """
+        nearest, key = np.full(len(points), np.inf), np.zeros((len(points), 5), np.int64)
+        for i, (kind, half_m) in enumerate(zip(self.kind, self.half_m, strict=True)):
+            local = (points - self.T_world_solid[i, :3, 3]) @ self.T_world_solid[i, :3, :3]
+            distance = np.abs(_distance_m(kind, half_m, local))
+            mine = distance < nearest
+            nearest[mine], local = distance[mine], local[mine]
+            axis = np.abs(np.abs(local) - half_m).argmin(axis=1)
+            face = (2 * axis + (local[np.arange(len(local)), axis] > 0)) * (kind != SPHERE)
+            count = np.ceil(2 * half_m / side_m)
+            tile = np.clip((local + half_m) / (2 * half_m) * count, 0, count - 1)
+            key[mine] = np.column_stack([np.full(len(local), i), face, tile])
+        return np.unique(key, axis=0, return_inverse=True)[1].ravel()
+
 
 def _distance_m(kind: int, half_m: np.ndarray, local: np.ndarray) -> np.ndarray:
     if kind == SPHERE:
