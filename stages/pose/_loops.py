@@ -81,7 +81,7 @@ def drifted_loop(
     """Return the loop that a keyframe closes; None if there is none, or its ends agree.
 
     Args:
-        model: Model of the keyframes before it; image id i + 1 is keyframe i.
+        model: Model that holds keyframes before it; image id i + 1 is keyframe i.
         keyframes: All keyframes.
         row: The keyframe.
         pairs: Verified matches.

@@ -313,8 +313,8 @@ class StructureFromMotion(ColmapStage[C]):
         """Adjust a model and compare it with the images; if they disagree, try alternatives.
 
         Returns:
-            The first model that agrees, else that of the given attempt, with its loops closed; its
-            comparison; and its `_Reconstruction.twins`.
+            The first model that agrees, else that of the given attempt; its comparison; and its
+            `_Reconstruction.twins`. Where the path jumped at a loop, that is closed.
         """
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)
@@ -328,8 +328,9 @@ class StructureFromMotion(ColmapStage[C]):
                     if not second[1].doubtful and second[0].num_points3D() >= least:
                         (model, verdict), keyframes, refines = second, known, refined
                         break
-        if verdict.jumps or not model.num_points3D():
+        if not jumped or verdict.jumps:
             return model, verdict, None
+        # This model was made without distant matches, some of which may close a loop.
         matched = attempt.matched
         closed, twins = close_open_loops(
             model,
@@ -343,8 +344,7 @@ class StructureFromMotion(ColmapStage[C]):
             model, verdict = self._adjusted(
                 replace(attempt, models=[closed]), keyframes, refines=refines
             )
-        # What did not mislead the mapper, such as a pattern on a wall, needs no warning.
-        return model, verdict, twins if jumped else None
+        return model, verdict, twins
 
     def _adjusted(
         self, attempt: Attempt, keyframes: Keyframes, *, refines: bool
