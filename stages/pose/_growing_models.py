@@ -28,7 +28,16 @@ from stages.pose._features import Features, match
 from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd
 from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
-from stages.pose._loops import LOOP, RECENT, drifted_loop, early_end, plausible, returns_to
+from stages.pose._loops import (
+    LOOP,
+    RECENT,
+    drifted_loop,
+    early_end,
+    end_times,
+    plausible,
+    returns_to,
+    too_short,
+)
 from stages.pose._mapping import (
     GROWN,
     Mapper,
@@ -365,18 +374,15 @@ class GrowingModels:
 
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop that drift explains and the images confirm; return True if closed."""
-        if row + 1 - min(loop.early) <= LOOP:
-            # Too short to drift: a pattern repeats itself.
+        if too_short(loop, row):
             return False
         possible = plausible(place.model, loop)
         if possible or self.twins is None:
-            pairs = [pair for pair in self.pairs if pair.j == row and pair.i + 1 in loop.early]
-            early = early_end(place.model, loop, self._overlap)
+            early, pairs = early_end(place.model, loop, row, self.pairs, self._overlap)
             if not self._returns_to(early, keyframes, pairs, row):
                 return False
         if not possible:
-            times = keyframes.pts_ns[[loop.early[0] - 1, row]].tolist()
-            self.twins = self.twins or (times[0], times[1])
+            self.twins = self.twins or end_times(loop, keyframes, row)
             # A warning is issued. Drop these matches, or the final check would reject the model.
             self.pairs = [p for p in self.pairs if p.j != row or p.i + 1 not in loop.early]
             return False

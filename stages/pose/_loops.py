@@ -27,8 +27,10 @@ __all__ = [
     "RECENT",
     "drifted_loop",
     "early_end",
+    "end_times",
     "plausible",
     "returns_to",
+    "too_short",
     "twins_warning",
 ]
 
@@ -134,13 +136,28 @@ def plausible(model: pycolmap.Reconstruction, loop: Loop) -> bool:
     return bool(moved <= share * MOST_DRIFT * way and turned_deg <= share * MOST_DRIFT_DEG)
 
 
-def early_end(model: pycolmap.Reconstruction, loop: Loop, beside: int) -> pycolmap.Reconstruction:
-    """Return a model of the early images of a loop, and so many `beside` each of them."""
+def too_short(loop: Loop, row: int) -> bool:
+    """Return whether the loop of a keyframe is too short to drift: a pattern repeats itself."""
+    return row + 1 - min(loop.early) <= LOOP
+
+
+def early_end(
+    model: pycolmap.Reconstruction, loop: Loop, row: int, pairs: list[Pair], beside: int
+) -> tuple[pycolmap.Reconstruction, list[Pair]]:
+    """Return a model of the early end of a keyframe's loop, and its matches with that end.
+
+    The model holds the early images, and so many `beside` each of them.
+    """
     early = copy(model)
     for image_id in model.reg_image_ids():
         if min(abs(image_id - one) for one in loop.early) > beside or image_id >= min(loop.recent):
             early.deregister_frame(image_id)
-    return early
+    return early, [pair for pair in pairs if pair.j == row and pair.i + 1 in loop.early]
+
+
+def end_times(loop: Loop, keyframes: Keyframes, row: int) -> tuple[int, int]:
+    """Return the times at which the loop of a keyframe begins and ends, ns."""
+    return int(keyframes.pts_ns[loop.early[0] - 1]), int(keyframes.pts_ns[row])
 
 
 def returns_to(

@@ -13,7 +13,16 @@ import numpy as np
 from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages.pose._features import Features
-from stages.pose._loops import LOOP, RECENT, drifted_loop, early_end, plausible, returns_to
+from stages.pose._loops import (
+    LOOP,
+    RECENT,
+    drifted_loop,
+    early_end,
+    end_times,
+    plausible,
+    returns_to,
+    too_short,
+)
 from stages.pose._mapping import fill_cache, fill_database, triangulate
 from stages.pose._matching import Pair
 from stages.pose._model_arrays import poses_of
@@ -58,18 +67,17 @@ def close_open_loops(
         if row < closed_at + RECENT:
             continue
         loop = drifted_loop(model, keyframes, row, pairs, features[row].xy, cameras[row], seed=seed)
-        if loop is None or row + 1 - min(loop.early) <= LOOP:
+        if loop is None or too_short(loop, row):
             continue
         possible = plausible(model, loop)
         if twins and not possible:
             continue
-        early = [pair for pair in pairs if pair.j == row and pair.i + 1 in loop.early]
-        cache = fill_cache(features, cameras, early)
-        start = early_end(model, loop, overlap)
-        if not returns_to(start, cache, keyframes, row, seed=seed, refine_intrinsics=False):
+        early, matches = early_end(model, loop, row, pairs, overlap)
+        cache = fill_cache(features, cameras, matches)
+        if not returns_to(early, cache, keyframes, row, seed=seed, refine_intrinsics=False):
             continue
         if not possible:
-            twins = int(keyframes.pts_ns[loop.early[0] - 1]), int(keyframes.pts_ns[row])
+            twins = end_times(loop, keyframes, row)
             continue
         model, closed_at = copy(model), row
         close_loop(model, loop)

@@ -81,6 +81,16 @@ def test_drift_is_distributed_around_a_loop(
     assert models.twins is None
 
 
+def as_a_file(shown: Keyframes) -> tuple[Views, list[object]]:
+    """Return the result of `pose/colmap`, and what it reported."""
+    events = list[object]()
+    stage = colmap.Model(colmap.Config())
+    stage.open(Context(report=events.append))
+    views = stage.process(shown)
+    assert isinstance(views, Views)
+    return views, events
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("width", [308, 312])
 def test_the_loop_of_a_file_is_closed_where_the_mapper_jumps(
@@ -88,11 +98,7 @@ def test_the_loop_of_a_file_is_closed_where_the_mapper_jumps(
 ) -> None:
     """Mapped from neighbors alone, the path is 1.2 and 0.6 % off."""
     shown, true = there_and_back
-    events = list[object]()
-    stage = colmap.Model(colmap.Config())
-    stage.open(Context(report=events.append))
-    views = stage.process(stretched(shown, width))
-    assert isinstance(views, Views)
+    views, events = as_a_file(stretched(shown, width))
     assert trajectory_error(views.T_world_camera, true).percent < 0.2
     assert not [one for one in events if isinstance(one, Warn | Loss)]
 
@@ -106,11 +112,7 @@ def equal_rooms() -> tuple[Keyframes, np.ndarray]:
 @pytest.mark.slow
 def test_equal_rooms_of_a_file_are_no_loop(equal_rooms: tuple[Keyframes, np.ndarray]) -> None:
     shown, true = equal_rooms
-    events = list[object]()
-    stage = colmap.Model(colmap.Config())
-    stage.open(Context(report=events.append))
-    views = stage.process(shown)
-    assert isinstance(views, Views)
+    views, events = as_a_file(shown)
     assert trajectory_error(views.T_world_camera, true).percent < 0.1
     assert ["look the same" in one.text for one in events if isinstance(one, Warn)] == [True]
 
