@@ -51,6 +51,9 @@ __all__ = [
 
 VIEW, CHAT = "view", "chat"
 """Folders of `stages/` that hold viewers and chat models, which are not steps."""
+LATE_S = 0.5
+"""Time for a state of a growing place above which it is late, if the next one waits already.
+Measured on four rooms: an F-score of .84 when the film ends, with 0 .83."""
 
 
 class Options(BaseModel):
@@ -104,6 +107,11 @@ class Context:
     next one waited; 0 if they keep up. A stage may then give them less to do."""
     report: Callable[[Event], None] = field(default=_ignore, repr=False)
     """Receives progress, warnings, losses and metrics."""
+
+    @property
+    def late(self) -> bool:
+        """Whether the place of a camera lags so much that only what is new should be done now."""
+        return self.delay_s() > LATE_S
 
 
 class Stage(Generic[C]):

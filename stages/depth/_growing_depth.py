@@ -22,10 +22,10 @@ With few neighbors, one that agrees is enough: means over all states of .79, .76
 higher."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
-MOVED_AGAIN, AGAIN = 1, 2
-"""Number of views that are estimated again with each state of a growing place because they moved,
-and of those that were compared with earlier ones only: what is new must not wait for
-them. Measured on six films: the same F-scores as with 2 that moved, in a tenth less time."""
+AGAIN = 1
+"""Number of views that are estimated again with each state of a growing place because they moved:
+what is new must not wait for them. Measured on six films: the same F-scores as with 2, in a tenth
+less time."""
 LEAST_POINTS = 20
 """Number of sparse points that give the scale of a map that is not estimated again yet."""
 SAME_SCALE = 5e-4
@@ -54,17 +54,14 @@ class GrowingDepth:
         """With which each map was made."""
         self._estimates: dict[int, tuple[Estimates, Camera]] = {}
         """What the newest maps were made from, and with which cameras."""
-        self._one_sided: set[int] = set()
-        """Views that were compared with earlier ones only."""
         self._stack = GrowingStack()
 
     def update(self, views: Views, *, late: bool = False) -> npt.NDArray[np.float32]:
         """Return the depth of each view, float32 [K, H, W], NaN where unknown.
 
-        Only maps of new views, and of those that moved, are estimated. A new view does not wait for
-        those after it, but is estimated again once there is one: before, what comes into the
-        picture was seen by no other. Measured on three films at 640x360: F-scores at 5 cm of .85,
-        .88 and .81 instead of .82, .86 and .77, in a third more time.
+        Only maps of new views, and of those that moved, are estimated. While the place grows, the
+        newest view has none: what it has in common with the view before is in the map of that one,
+        and what comes into the picture was seen by no other.
 
         Args:
             views: All views so far.
@@ -85,48 +82,28 @@ class GrowingDepth:
         self._estimates = {
             i: self._estimates[i] for i, kept in zip(newest, same, strict=True) if kept
         }
-        moved, others = (0, 0) if late else (MOVED_AGAIN, AGAIN)
-        if not views.growing:
-            moved = others = len(index)
-        due = self._due(index, holds, moved, others)
-        for row in np.flatnonzero(~holds & ~due):
-            if index[row] in self._maps:
-                self._maps[index[row]] = _rescaled(self._maps[index[row]], views, int(row))
+        has_map = np.isin(index, list(self._maps))
+        due = ~holds
+        if views.growing:
+            due[-1] = False
+            waiting = np.flatnonzero(due & has_map)[::-1][0 if late else AGAIN :]
+            due[waiting] = False
+        for row in np.flatnonzero(~holds & ~due & has_map):
+            self._maps[index[row]] = _rescaled(self._maps[index[row]], views, int(row))
         if due.any():
             self._estimate(views, due, cameras)
             self._cameras |= {index[row]: cameras[index[row]] for row in np.flatnonzero(due)}
         # What belongs to no view any more would be taken for the depth of one that comes back.
-        self._maps = {i: self._maps[i] for i in index}
+        self._maps = {i: self._maps[i] for i in index if i in self._maps}
         self._cameras = {i: self._cameras[i] for i in self._maps}
-        return self._stack.of(list(self._maps.values()), lambda depth: depth)
-
-    def _due(
-        self, index: list[int], holds: npt.NDArray[np.bool_], moved: int, others: int
-    ) -> npt.NDArray[np.bool_]:
-        """Return the views to estimate now, bool [K].
-
-        These are new ones, at most so many that moved, and at most so many `others` that were
-        one-sided.
-        """
-        known = ~holds & np.isin(index, list(self._maps))
-        one_sided = np.isin(index, list(self._one_sided - {index[-1]}))
-        due = ~(holds | known)
-        for some, most in ((known, moved), (one_sided, others)):
-            rows = np.flatnonzero(some)
-            due[rows[max(len(rows) - most, 0) :]] = True
-        return due
+        unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
+        return self._stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
 
     def _estimate(
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]
     ) -> None:
         """Estimate the depth of some views with the help of those beside them."""
         around = np.convolve(due, np.ones(2 * BESIDE + 1))[BESIDE:-BESIDE]
-        made = set(views.index[due].tolist())
-        for i in self._one_sided & made:
-            self._estimates.pop(i, None)
-        self._one_sided = self._one_sided - made & set(views.index.tolist())
-        if due[-1] and views.growing:
-            self._one_sided.add(int(views.index[-1]))
         rows = np.flatnonzero(around)
         wanted = np.flatnonzero(due[rows]).tolist()
         index = views.index[rows].tolist()

@@ -134,7 +134,8 @@ class PhotometricDepth:
         Args:
             views: These views and others to compare them with.
             rows: Rows of the views whose depth is wanted.
-            known: Earlier estimates by row, which are not made again; new ones are added.
+            known: Earlier estimates by row, which are not made again; those of `rows` are added.
+                Other views without one only confirm depth, for which a rough estimate is enough.
 
         Raises:
             PartNotMade: As for `depth`.
@@ -143,8 +144,9 @@ class PhotometricDepth:
         neighbors = neighbors_or_reason(rig, views.images, self._options.neighbors)
         matcher = _Matcher(rig, neighbors, views.images, self._effort)
         every = range(len(views.images))
-        new = [i for i in every if i not in known]
-        steps = len(new) + len(rows) + 1
+        new = [i for i in rows if i not in known]
+        others = [i for i in every if i not in known and i not in new]
+        steps = len(new) + len(others) + len(rows) + 1
         done = 0
 
         def each(function: Callable[[int], Map], some: Sequence[int]) -> Iterator[tuple[int, Map]]:
@@ -157,17 +159,13 @@ class PhotometricDepth:
         with ThreadPoolExecutor(self._threads) as pool:
             for i, made in each(matcher.first, new):
                 known[i] = Estimates(made)
+            rough = dict(each(matcher.rough, others))
             # Moving objects must not speak for their surroundings in other views.
-            first = np.stack([known[i].alone for i in every])
+            first = np.stack([rough[i] if i in rough else known[i].alone for i in every])
             witnesses = unmasked(first, views.masks)
             for i, made in each(lambda i: matcher.second(i, first[i], witnesses), rows):
                 known[i] = Estimates(known[i].alone, made)
-            second = np.stack(
-                [
-                    one.alone if one.compared is None else one.compared
-                    for one in map(known.get, every)
-                ]
-            )
+            second = np.stack([rough[i] if i in rough else known[i].latest for i in every])
             seen = unmasked(second, views.masks)
             near = np.stack(list(pool.map(lambda i: matcher.agreed(i, second[i], seen), rows)))
             kept = np.stack(list(self._confirmed(pool, matcher, rows, near, witnesses)))
@@ -234,13 +232,19 @@ class _Matcher:
 
     def first(self, i: int) -> Map:
         """Return the inverse depth [H, W] of view i from the images alone; 0 without neighbors."""
+        return self._matched(i, self.neighbors[i])
+
+    def rough(self, i: int) -> Map:
+        """Return the same from the nearest neighbor alone, in a third of the time."""
+        return self._matched(i, sorted(self.neighbors[i], key=lambda j: abs(j - i))[:1])
+
+    def _matched(self, i: int, neighbors: list[int]) -> Map:
         near = np.zeros_like(self._gray[i])
         effort = self._effort
-        mates = self.neighbors[i][:SWEEP_NEIGHBORS]
         swept = sweep(
             self.rig,
             i,
-            mates,
+            neighbors[:SWEEP_NEIGHBORS],
             self._small,
             self._small_scale,
             PLANES,
@@ -253,13 +257,13 @@ class _Matcher:
         enlarge(cv2.medianBlur(swept, 3), ratio, SURFACE_STEP, near)
         near = follow_colors(near, self._colors[i])
         near = smooth_planes(near, np.ones_like(near), SMOOTH_PX)
-        return self._refined(i, near, ROUNDS[0])
+        return self._refined(i, neighbors, near, ROUNDS[0])
 
     def second(self, i: int, near: Map, others: Map) -> Map:
         """Return a better estimate of view i, given those of all views."""
         if not near.all():
             return near
-        near = self._refined(i, self.agreed(i, near, others), ROUNDS[1])
+        near = self._refined(i, self.neighbors[i], self.agreed(i, near, others), ROUNDS[1])
         return follow_colors(near, self._colors[i])
 
     def agreed(self, i: int, near: Map, others: Map) -> Map:
@@ -270,11 +274,9 @@ class _Matcher:
         """Return the evidence of the images for the inverse depths of view i."""
         return refine(self.rig, i, self.neighbors[i], near, self._gray, self.scale, LAST_RADIUS)[1]
 
-    def _refined(self, i: int, near: Map, radii: tuple[int, ...]) -> Map:
+    def _refined(self, i: int, neighbors: list[int], near: Map, radii: tuple[int, ...]) -> Map:
         for radius in radii:
-            near, evidence = refine(
-                self.rig, i, self.neighbors[i], near, self._gray, self.scale, radius
-            )
+            near, evidence = refine(self.rig, i, neighbors, near, self._gray, self.scale, radius)
             near = smooth_planes(near, trust(evidence), SMOOTH_PX)
         return near
 

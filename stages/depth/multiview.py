@@ -24,9 +24,6 @@ __all__ = ["Config", "Model"]
 QUICK_NEIGHBORS = 6
 """Maximum number of views to compare each view with while the place grows. Measured on three films:
 1 to 2 % more of the pixels are known than with 4."""
-LATE_S = 0.5
-"""Time for a state of a growing place above which only new views are estimated, if the next state
-waits already. Measured on four rooms: an F-score of .84 when the film ends, with 0 .83."""
 
 
 class Config(PhotometricOptions):
@@ -36,7 +33,7 @@ class Config(PhotometricOptions):
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 6
+    version: ClassVar[int] = 7
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -60,8 +57,7 @@ class Model(Stage[Config]):
             PartNotMade: There are fewer than two views, they are too small, or none has parallax.
         """
         if views.incremental:
-            late = self.context.delay_s() > LATE_S
-            return DepthMaps(depth=self._growing.update(views, late=late))
+            return DepthMaps(depth=self._growing.update(views, late=self.context.late))
         return DepthMaps(depth=self._estimator(self.config, Effort()).depth(views))
 
     def _estimator(self, options: PhotometricOptions, effort: Effort) -> PhotometricDepth:

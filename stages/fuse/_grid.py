@@ -73,7 +73,13 @@ class Grid:
         """What was integrated, by the number of the frame."""
 
     def update(
-        self, views: Views, depth: DepthMaps, farthest: float, progress: Callable[[int], None]
+        self,
+        views: Views,
+        depth: DepthMaps,
+        farthest: float,
+        progress: Callable[[int], None],
+        *,
+        late: bool = False,
     ) -> bool:
         """Integrate new views and those that moved; return False if another grid is needed.
 
@@ -84,8 +90,11 @@ class Grid:
             depth: Their depth.
             farthest: Maximum depth.
             progress: Called with the number of views that are done.
+            late: Whether the next state of a growing place waits already. Views that moved little
+                are then left for a later one; measured on four rooms, an F-score at most .003
+                lower.
         """
-        if not self._follow(views, depth, farthest):
+        if not self._follow(views, depth, farthest, 0 if late else AGAIN):
             return False
         for row, index in enumerate(views.index.tolist()):
             before = self._integrated.get(index)
@@ -118,8 +127,11 @@ class Grid:
             progress(row + 1)
         return True
 
-    def _follow(self, views: Views, depth: DepthMaps, farthest: float) -> bool:
-        """Take back views that moved; return False if most moved far, or none is left."""
+    def _follow(self, views: Views, depth: DepthMaps, farthest: float, again: int) -> bool:
+        """Take back views that moved: while the place grows, far ones, or else at most `again`.
+
+        Returns False if most moved far, or none is left.
+        """
         there = {i: row for row, i in enumerate(views.index.tolist()) if i in self._integrated}
         if self._integrated and not there:
             return False
@@ -132,9 +144,10 @@ class Grid:
         far = sum(voxels[i] > FAR for i in moved)
         if 2 * far > len(there):
             return False
+        if views.growing:
+            moved = moved[: max(far, again)]
         if moved:
-            again = max(far, AGAIN) if views.growing else len(moved)
-            self._take_back(moved[:again], views, depth, farthest)
+            self._take_back(moved, views, depth, farthest)
         return True
 
     def _take_back(

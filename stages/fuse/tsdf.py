@@ -127,8 +127,10 @@ class Model(Stage[Config]):
         return points
 
     def _update(self, grid: Grid, views: Views, depth: DepthMaps, farthest: float) -> bool:
-        steps = len(views.images) + 1
-        return grid.update(views, depth, farthest, lambda done: self.progress(done, steps))
+        steps, late = len(views.images) + 1, self.context.late
+        return grid.update(
+            views, depth, farthest, lambda done: self.progress(done, steps), late=late
+        )
 
     def _integrate(
         self, views: Views, depth: DepthMaps, voxel: float, farthest: float, reliable: float

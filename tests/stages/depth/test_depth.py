@@ -182,7 +182,6 @@ def test_wiring(model: str) -> None:
 
 
 def test_depth_of_a_growing_place_is_that_of_the_whole(views: Views) -> None:
-    """The newest views lack neighbors on one side until the next update."""
     model = multiview.Model(multiview.Config())
     model.open(Context(threads=2))
     for end in (6, 8, 10):
@@ -213,9 +212,10 @@ def test_only_what_is_new_or_has_moved_is_estimated_again(views: Views) -> None:
     asked, growing = estimator.asked, GrowingDepth(estimator)
     index = views.index.tolist()
     maps = growing.update(part(views, list(range(5)), growing=True))
-    assert asked == [index[:5]]
+    # The newest waits for a view after it, or for the end.
+    assert asked == [index[:4]]
+    assert np.isnan(maps[4]).all()
     maps = growing.update(views)
-    # The fifth had been compared with earlier ones only.
     assert asked[1:] == [index[4:]]
     assert maps[:, 0, 0].tolist() == [1] * 4 + [2] * 6
     poses = views.T_world_camera.copy()
@@ -231,7 +231,7 @@ def test_a_place_that_is_left_and_seen_again_is_estimated_again(views: Views) ->
     growing = GrowingDepth(Counter())
     for rows in (range(5), range(5, 10), range(5)):
         maps = growing.update(part(views, list(rows), growing=True))
-    assert not np.isnan(maps[::2]).any()
+    assert maps[:4, 0, 0].tolist() == [3] * 4
 
 
 def test_a_late_place_estimates_only_what_is_new(views: Views) -> None:
@@ -243,20 +243,23 @@ def test_a_late_place_estimates_only_what_is_new(views: Views) -> None:
     poses[0, 0, 3] += 0.1
     moved = part(views, list(range(6)), growing=True, T_world_camera=poses)
     growing.update(moved, late=True)
-    assert estimator.asked[1:] == [index[5:6]]
+    assert estimator.asked[1:] == [index[4:5]]
+    # Of those that moved, one with each state.
     growing.update(moved)
-    # Of those that moved, one; and the fifth had been compared with earlier ones only.
-    assert estimator.asked[2:] == [[index[1], index[4]]]
+    growing.update(moved)
+    assert estimator.asked[2:] == [index[1:2], index[:1]]
 
 
-def test_after_a_late_stretch_few_views_are_estimated_again_at_once(views: Views) -> None:
-    estimator = Counter()
-    growing = GrowingDepth(estimator)
-    index = views.index.tolist()
-    for count in range(5, 10):
-        growing.update(part(views, list(range(count)), growing=True), late=True)
-    growing.update(part(views, list(range(10)), growing=True))
-    # Each was the newest one once; the others follow with the next states.
-    assert estimator.asked[-1] == index[7:]
-    growing.update(part(views, list(range(10)), growing=True))
-    assert estimator.asked[-1] == index[5:7]
+def test_what_the_two_newest_views_alone_see_has_depth(views: Views) -> None:
+    """It is in the map of the one before the newest, which confirms it without a map of its own."""
+
+    def known(count: int, *, growing: bool) -> np.ndarray:
+        model = multiview.Model(multiview.Config())
+        model.open(Context())
+        some = part(views, list(range(count)), growing=growing, incremental=True)
+        return np.isfinite(model.process(some).depth[5])
+
+    without, rough, exact = known(6, growing=False), known(7, growing=True), known(7, growing=False)
+    new = exact & ~without
+    assert new.mean() > 0.03
+    assert rough[new].mean() > 0.8

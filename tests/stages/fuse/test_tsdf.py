@@ -275,3 +275,24 @@ def test_only_what_moved_is_integrated_again(views: Views, depth: np.ndarray) ->
     assert stage._grown is grid, "the others stay"
     assert cloud_score(corrected.xyz, right.xyz, right.voxel_size / 10).f > 0.99
     stage.close()
+
+
+def test_small_corrections_wait_while_the_place_is_late(views: Views, depth: np.ndarray) -> None:
+    delays_s = [0.0]
+    stage = tsdf.Model(tsdf.Config(max_depth=100))
+    stage.open(Context(delay_s=lambda: delays_s[-1]))
+    growing = dataclasses.replace(views, growing=True, incremental=True)
+    first = stage.process(views=growing, depth=DepthMaps(depth=depth))
+
+    def changes(voxels: float, delay_s: float) -> bool:
+        delays_s.append(delay_s)
+        poses = views.T_world_camera.copy()
+        poses[6:9, 2, 3] += voxels * first.voxel_size
+        moved = dataclasses.replace(growing, T_world_camera=poses)
+        points = stage.process(views=moved, depth=DepthMaps(depth=depth))
+        return not np.array_equal(points.xyz, first.xyz)
+
+    assert not changes(0.6, 2.0)
+    assert changes(0.6, 0.0)
+    first = stage.process(views=growing, depth=DepthMaps(depth=depth))
+    assert changes(2.0, 2.0)
