@@ -18,7 +18,7 @@ __all__ = ["ImageFormat", "ImageWriter", "find_images", "finite_views", "image_n
 ImageFormat = Literal["jpg", "png"]
 
 EVERY = 16
-"""Stride of the rows that tell whether an image has changed: a lens whose distortion is estimated
+"""Stride of the pixels that tell whether an image has changed: a lens whose distortion is estimated
 again moves all of them."""
 
 
@@ -48,7 +48,7 @@ class ImageWriter:
         self._suffix: ImageFormat = suffix
         self._parameters = [cv2.IMWRITE_JPEG_QUALITY, quality] if suffix == "jpg" else []
         self._written: dict[str, int] = {}
-        """Checksums of some rows, by file name."""
+        """Checksums of some pixels, by file name."""
         self._needed: set[str] = set()
 
     def write(self, views: Views) -> None:
@@ -66,7 +66,7 @@ class ImageWriter:
         assert self._stage.context.folder is not None, "exporters are opened with a run folder"
         folder = self._stage.context.folder / "images"
         for name, image in zip(names, views.images, strict=True):
-            checksum = zlib.crc32(np.ascontiguousarray(image[::EVERY]))
+            checksum = zlib.crc32(image[::EVERY, ::EVERY].tobytes())
             if self._written.get(name) != checksum:
                 with replacing(folder / name, flush=False) as path:
                     path.write_bytes(self._encode(image))

@@ -6,11 +6,11 @@ import json
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
-import numpy as np
 from pydantic import Field
 
 from pipeline.contract import Context, Options, Points, Stage, Views
 from pipeline.contract.read_back import PosedCameras
+from stages._formats.finite_rows import finite_rows
 from stages._geometry.transforms import OPENCV_FROM_OPENGL
 from stages._rendering.run_cameras import RunCameras
 from stages.export._images import ImageFormat, ImageWriter, find_images, finite_views
@@ -64,7 +64,7 @@ class Model(Stage[Config]):
             for row, k in enumerate(kept)
         ]
         self._transforms = {"camera_model": "OPENCV", **shared, "frames": frames}
-        self._has_points = points is not None and bool(np.isfinite(points.xyz).all(axis=1).any())
+        self._has_points = points is not None and bool(finite_rows(points.xyz)[0].any())
         # A growing place comes many times before the end.
         self._write()
 

@@ -1,5 +1,6 @@
 """The files of a place that grows can be read at every moment."""
 
+import errno
 import threading
 import time
 from dataclasses import replace
@@ -7,10 +8,12 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline.errors import require
+from pipeline.errors import OutputError, require
 from stages._formats.gaussian_ply_reader import read_splats
+from stages._formats.ply_reader import read_ply
 from stages._rendering.run_cameras import RunCameras
 from stages._rendering.scene import read_trajectory
+from stages.export import _renewal
 from tests.support import results, splat_scenes
 
 EXPORTS = ("colmap", "transforms", "trajectory", "points", "splats")
@@ -112,3 +115,66 @@ def test_depth_is_exported_once_the_place_is_complete(tmp_path):
         growing = [(replace(views, growing=True), results.depth_maps())]
         assert results.export(model, tmp_path, growing).artifacts == {}
         assert results.export(model, tmp_path, [(views, results.depth_maps())]).artifacts
+
+
+def write_mesh(stage, shade: int, *, growing: bool = True) -> None:
+    rgb = np.full((results.HEIGHT * results.WIDTH, 3), shade, np.uint8)
+    stage.process(results.points(vertices_rgb=rgb), views=results.views(growing=growing))
+
+
+def shade_of_mesh(folder) -> int:
+    return int(read_ply(folder / "mesh.ply").rgb[0, 0])
+
+
+def wait_for_mesh(folder, shade: int) -> None:
+    deadline = time.monotonic() + 30
+    while shade_of_mesh(folder) != shade:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def test_a_growing_mesh_catches_up_without_another_state(tmp_path):
+    stage, _ = results.opened("export", "mesh", tmp_path)
+    write_mesh(stage, 0)
+    assert shade_of_mesh(tmp_path) == 0
+    for shade in range(1, 20):
+        write_mesh(stage, shade)
+    wait_for_mesh(tmp_path, 19)
+    stage.close()
+
+
+@pytest.mark.parametrize("finished", [True, False])
+def test_the_last_mesh_does_not_wait_for_its_turn(finished, tmp_path, monkeypatch):
+    monkeypatch.setattr(_renewal, "WRITING_PAUSE", 10**7)
+    stage, _ = results.opened("export", "mesh", tmp_path)
+    for shade in (0, 1):
+        write_mesh(stage, shade)
+    wait_for_mesh(tmp_path, 1)
+    write_mesh(stage, 2)
+    assert shade_of_mesh(tmp_path) == 1
+    if finished:
+        write_mesh(stage, 3, growing=False)
+        assert shade_of_mesh(tmp_path) == 3
+    stage.finish()
+    stage.close()
+    assert shade_of_mesh(tmp_path) == (3 if finished else 2)
+    assert "mesh.ply" not in {thread.name for thread in threading.enumerate()}
+
+
+def test_a_mesh_that_cannot_be_written_is_reported_with_a_later_state(tmp_path, monkeypatch):
+    def full(*arguments):
+        raise OSError(errno.ENOSPC, "")
+
+    stage, _ = results.opened("export", "mesh", tmp_path)
+    write_mesh(stage, 0)
+    monkeypatch.setattr("stages.export.mesh.write_ply", full)
+
+    def grow() -> None:
+        for _ in range(3000):
+            write_mesh(stage, 1)
+            time.sleep(0.01)
+
+    with pytest.raises(OutputError, match="no space is left"):
+        grow()
+    stage.close()
+    assert shade_of_mesh(tmp_path) == 0

@@ -248,7 +248,7 @@ def test_the_storyboard_tells_where_each_picture_is(tmp_path):
 def test_a_stream_that_breaks_off_leaves_nothing(model, tmp_path):
     stage, heard = results.opened("export", model, tmp_path)
     if model == "events":
-        stage._files._renewal = Renewal(every_s=3600)
+        stage._files._rewriter._renewal = Renewal(every_s=3600)
         stage.process(actions=results.actions((0, 1, "pan-left", "camera")))
     else:
         frames, motion = results.clips()[0]
