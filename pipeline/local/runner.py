@@ -58,8 +58,9 @@ __all__ = ["LocalRunner"]
 
 log = logging.getLogger(__name__)
 
-LESS_URGENT = 10
-"""Niceness of the reconstruction while a camera runs: events come first."""
+POSES_NICENESS, NICENESS = 5, 10
+"""Of the poses while a camera runs, and of the rest of the reconstruction. Events come first; depth
+and surface catch up faster than poses, since they skip states."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
@@ -100,13 +101,12 @@ class LocalRunner:
         first, *later = self._parts(body)
         runners = {p.name: _StageRunner(p, self) for p in body if p.action == "run"}
         items = self._chain(first, items, runners)
-        opened = False
+        opened, niceness = False, 0
         while later:
             # What happens is known while the place is still being reconstructed, and a place that
             # grows does not wait for its splats. Those of a file are trained once, at its end.
             wanted = {kind for part in later for one in part for kind in one.link.ports.reads}
             items = _only(items, wanted, growing=self.live or len(later) > 1)
-            niceness = LESS_URGENT if self.live and opened else 0
             items = Prefetch(
                 items, 1, "place", replaced=_grows if self.live else None, niceness=niceness
             )
@@ -115,6 +115,8 @@ class LocalRunner:
                 self._place.append(items)
             else:
                 items = _repeated(items)
+            if self.live:
+                niceness = NICENESS if opened else POSES_NICENESS
             if not opened:
                 items, opened = self._opening(items, list(runners.values())), True
             items = self._chain(later.pop(0), items, runners)

@@ -87,9 +87,9 @@ adjusted together with all others."""
 REFINED_SHARE = 0.1
 """Share by which a model grows after a loop before it is refined as a whole. Measured on a
 walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
-MEANWHILE = 0.04
+MEANWHILE = 0.08
 """Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
-takes 5 ms an image, and so an eighth of a second for each new one."""
+takes 5 ms an image, and so 60 ms for each new one."""
 MOST_COMPARED = 32
 """Number of distant keyframes that each new one is compared with."""
 
@@ -197,11 +197,17 @@ class GrowingModels:
         return parallax_evidence(pairs, self.features, (width, height), focal_px)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return everything as plain data."""
+        """Return everything as plain data.
+
+        Small arrays are joined: one by one, those of 120 keyframes take 30 ms to save.
+        """
+        pairs = self.pairs
         return {
             "index": self._index,
-            "features": [[some.xy, some.descriptors] for some in self.features],
-            "pairs": [[pair.i, pair.j, pair.inliers] for pair in self.pairs],
+            "xy": _concatenated([some.xy for some in self.features], np.float32),
+            "descriptors": [some.descriptors for some in self.features],
+            "pairs": np.array([(pair.i, pair.j) for pair in pairs], np.int64),
+            "inliers": _concatenated([pair.inliers for pair in pairs], np.int32),
             "lenses": self._lenses.snapshot(),
             "places": [
                 [
@@ -223,8 +229,10 @@ class GrowingModels:
         if not np.isin(state["index"], keyframes.index).all():
             return
         self._index = state["index"]
-        self.features = [Features(xy=xy, descriptors=d) for xy, d in state["features"]]
-        self.pairs = [Pair(i=i, j=j, inliers=inliers) for i, j, inliers in state["pairs"]]
+        features = zip(_split(*state["xy"]), state["descriptors"], strict=True)
+        self.features = [Features(xy=xy, descriptors=d) for xy, d in features]
+        pairs = zip(state["pairs"].tolist(), _split(*state["inliers"]), strict=True)
+        self.pairs = [Pair(i=i, j=j, inliers=some.astype(np.int64)) for (i, j), some in pairs]
         self._lenses.restore(state["lenses"])
         self._tried_at, self._tried_join_at = state["tried"]
         some = select(keyframes, np.isin(keyframes.index, self._index))
@@ -595,3 +603,13 @@ class GrowingModels:
 def _scale(keyframes: Keyframes) -> float:
     """Return the size at which features are extracted, relative to the images."""
     return SCALE if max(keyframes.images.shape[1:3]) >= LARGE_PX else 1
+
+
+def _concatenated(arrays: list[Array], dtype: type) -> tuple[Array, Array]:
+    """Return arrays [N, 2] as one, and where each of them ends."""
+    ends = np.cumsum([len(one) for one in arrays], dtype=np.int64)
+    return np.concatenate([np.zeros((0, 2), dtype), *arrays], dtype=dtype), ends
+
+
+def _split(whole: Array, ends: Array) -> list[Array]:
+    return np.split(whole, ends)[:-1]

@@ -9,6 +9,7 @@ import math
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from pipeline.contract import Context, Points, Resources, Splats, Stage, Views
@@ -55,7 +56,7 @@ class SplatStage(Stage[O]):
         self._snapshot_at = -math.inf
         """When the next snapshot is due (`time.monotonic`, s)."""
         # On Linux, niceness is that of a thread: what follows the stream has the usual one.
-        self._meanwhile = ThreadPoolExecutor(1, "splat", os.nice, (LEAST_URGENT,))
+        self._meanwhile = ThreadPoolExecutor(1, "splat", _give_way)
 
     def close(self) -> None:
         """Release threads and memory."""
@@ -116,3 +117,15 @@ class SplatStage(Stage[O]):
             # The next call may be hours away.
             self._snapshot_at = -math.inf
         return splats
+
+
+def _give_way() -> None:
+    """Let this thread, and those that it starts, run only while a core has nothing else to do.
+
+    Niceness alone lets a thread finish its time slice when another one wakes up, which the stages
+    of a camera do hundreds of times a second.
+    """
+    os.nice(LEAST_URGENT)
+    # Only Linux has this policy.
+    with suppress(AttributeError, OSError):
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
