@@ -45,13 +45,12 @@ class SplatStage(Stage[O]):
         raise NotImplementedError
 
     def open(self, context: Context) -> None:
-        """Start the backend."""
-        super().open(context)
-        import torch
+        """Start the backend; for a place that grows, in the thread that first trains.
 
-        # The kernels use their own threads, and OpenMP's would spin in addition.
-        torch.set_num_threads(1)
-        self._backend = self.backend(context)
+        Loading torch takes 3 CPU s, which would delay the first states of the surface.
+        """
+        super().open(context)
+        self._backend = None if context.grows else self._new_backend()
         self._grown: Grown | None = None
         self._snapshot_at = -math.inf
         """When the next snapshot is due (`time.monotonic`, s)."""
@@ -60,8 +59,8 @@ class SplatStage(Stage[O]):
 
     def close(self) -> None:
         """Release threads and memory."""
-        if hasattr(self, "_backend"):
-            self._backend.close()
+        if backend := getattr(self, "_backend", None):
+            backend.close()
         if hasattr(self, "_meanwhile"):
             self._meanwhile.shutdown()
 
@@ -75,8 +74,6 @@ class SplatStage(Stage[O]):
         Raises:
             PartNotMade: There are too few views, no points, or too little memory.
         """
-        from stages.splat._session import Session
-
         if views.growing:
             if points is None or len(views.images) < 2:
                 return None
@@ -86,10 +83,13 @@ class SplatStage(Stage[O]):
                 f"splats need at least 2 posed views, got {len(views.images)}: a single image does "
                 "not determine shape; give a longer video or more keyframes"
             )
-        if self._grown is not None:
+        from stages.splat._session import Session
+
+        if self._grown is not None and self._backend is not None:
             # Its threads have inherited the low priority, which cannot be raised again.
             self._backend.close()
-            self._backend = self.backend(self.context)
+            self._backend = None
+        self._backend = self._backend or self._new_backend()
         grown, self._grown = self._grown, None
         return Session(self, self._backend, views, points, grown).run()
 
@@ -106,10 +106,18 @@ class SplatStage(Stage[O]):
 
         self._grown = Grown.restored(state)
 
+    def _new_backend(self) -> RenderBackend:
+        import torch
+
+        # The kernels use their own threads, and OpenMP's would spin in addition.
+        torch.set_num_threads(1)
+        return self.backend(self.context)
+
     def _train_on(self, views: Views, points: Points) -> Splats:
         """Train the Gaussians so far for a moment."""
         from stages.splat._session import Session
 
+        self._backend = self._backend or self._new_backend()
         session = Session(self, self._backend, views, points, self._grown)
         splats = session.run()
         self._grown = session.grown()
