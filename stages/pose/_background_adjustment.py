@@ -7,8 +7,6 @@ that poses do not depend on the speed of the machine.
 
 from __future__ import annotations
 
-import os
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from copy import copy
 
@@ -25,8 +23,6 @@ __all__ = ["BackgroundAdjustment"]
 
 LEAST_POINTS = 10
 """Minimum number of adjusted points that tell how the surroundings of an image have moved."""
-NICENESS = 5
-"""Relative to the thread that adds images, which goes first."""
 
 
 class BackgroundAdjustment:
@@ -41,7 +37,7 @@ class BackgroundAdjustment:
         self, model: pycolmap.Reconstruction, options: pycolmap.BundleAdjustmentOptions
     ) -> None:
         self._adjusted = copy(model)
-        pool = ThreadPoolExecutor(1, "adjustment", _give_way)
+        pool = ThreadPoolExecutor(1, "adjustment")
         self._done = pool.submit(self._adjust, options)
         pool.shutdown(wait=False)
 
@@ -83,9 +79,3 @@ class BackgroundAdjustment:
             model.point3D(point_id).xyz = position
         for number in {adjusted.image(i).camera_id for i in adjusted.reg_image_ids()}:
             model.cameras[number].params = adjusted.cameras[number].params
-
-
-def _give_way() -> None:
-    # Elsewhere, niceness is that of the whole process.
-    if sys.platform == "linux":
-        os.nice(NICENESS)
