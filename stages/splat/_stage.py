@@ -85,7 +85,7 @@ class SplatStage(Stage[O]):
             )
         from stages.splat._session import Session
 
-        if self._grown is not None and self._backend is not None:
+        if self._backend is not None and (self.context.grows or self._grown is not None):
             # Its threads have inherited the low priority, which cannot be raised again.
             self._backend.close()
             self._backend = None

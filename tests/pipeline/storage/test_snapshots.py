@@ -338,6 +338,9 @@ def test_a_stage_goes_on_from_every_snapshot(
                 kept.save(cut, stage.snapshot())
                 before = Outcome(list(first.messages), list(first.events))
         # It is gone without a word: nothing is closed. What came after the snapshot is lost.
+        if model == "events":
+            # Otherwise its thread might still replace the files of the next worker.
+            stage._files._rewriter.stop()
         spoil(folder / ".reel3d" / "scratch")
         again = opened(step, model, folder, before, variant)
         again.restore(Snapshots(folder / ".reel3d" / "snapshots").load(cut)[0])
