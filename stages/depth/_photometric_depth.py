@@ -7,6 +7,7 @@ a large plane of the scene continues and the images match on it.
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -159,13 +160,14 @@ class PhotometricDepth:
         with ThreadPoolExecutor(self._threads) as pool:
             for i, made in each(matcher.first, new):
                 known[i] = Estimates(made)
-            rough = dict(each(matcher.rough, others))
+            rough = {i: Estimates(made) for i, made in each(matcher.rough, others)}
+            estimates = ChainMap(known, rough)
             # Moving objects must not speak for their surroundings in other views.
-            first = np.stack([rough[i] if i in rough else known[i].alone for i in every])
+            first = np.stack([estimates[i].alone for i in every])
             witnesses = unmasked(first, views.masks)
             for i, made in each(lambda i: matcher.second(i, first[i], witnesses), rows):
                 known[i] = Estimates(known[i].alone, made)
-            second = np.stack([rough[i] if i in rough else known[i].latest for i in every])
+            second = np.stack([estimates[i].latest for i in every])
             seen = unmasked(second, views.masks)
             near = np.stack(list(pool.map(lambda i: matcher.agreed(i, second[i], seen), rows)))
             kept = np.stack(list(self._confirmed(pool, matcher, rows, near, witnesses)))
@@ -235,7 +237,7 @@ class _Matcher:
         return self._matched(i, self.neighbors[i])
 
     def rough(self, i: int) -> Map:
-        """Return the same from the nearest neighbor alone, in a third of the time."""
+        """Return the same from the nearest neighbor alone, in less than half of the time."""
         return self._matched(i, sorted(self.neighbors[i], key=lambda j: abs(j - i))[:1])
 
     def _matched(self, i: int, neighbors: list[int]) -> Map:

@@ -128,7 +128,7 @@ class Grid:
         return True
 
     def _follow(self, views: Views, depth: DepthMaps, farthest: float, again: int) -> bool:
-        """Take back views that moved: while the place grows, far ones, or else at most `again`.
+        """Take back views that moved; while the place grows, `again` of them, or all far ones.
 
         Returns False if most moved far, or none is left.
         """

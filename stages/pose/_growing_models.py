@@ -199,7 +199,7 @@ class GrowingModels:
     def snapshot(self) -> dict[str, Any]:
         """Return everything as plain data.
 
-        Small arrays are joined: one by one, those of 120 keyframes take 30 ms to save.
+        Small arrays are joined: saved one by one, they took 6 % of the time of the poses.
         """
         pairs = self.pairs
         return {
