@@ -9,23 +9,35 @@ import numpy as np
 import numpy.typing as npt
 
 from pipeline.contract import Views
+from pipeline.errors import PartNotMade
 from pipeline.shared_memory import GrowingStack
 from stages._geometry.transforms import invert
 from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth
 
 __all__ = ["QUICK", "GrowingDepth", "select_views"]
 
-QUICK = Effort(sweep_step_px=1.4, unseen_cost=55, plane_points=3000, confirmed=1)
+QUICK = Effort(
+    sweep_step_px=1.4,
+    sweep_reach=0.7,
+    adjacent=True,
+    unseen_cost=55,
+    plane_points=3000,
+    confirmed=1,
+)
 """Measured on three films at 640x360: steps of 1 px give no better F-scores of the cloud at 5 cm.
 With few neighbors, one that agrees is enough: means over all states of .79, .76 and .71 instead of
 .76, .75 and .71. With an `unseen_cost` of 45 to 80, F-scores of six films are .001 to .007
-higher."""
+higher. The adjacent views in the sweep give the F-scores of the best four within .006, in a fifth
+less time."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
 AGAIN = 1
-"""Number of views that are estimated again with each state of a growing place because they moved:
-what is new must not wait for them. Measured on six films: the same F-scores as with 2, in a tenth
-less time."""
+"""Number of older views that are estimated with each state of a growing place because they moved or
+were left out: what is new must not wait for them. Measured on six films: the same F-scores as with
+2, in a tenth less time."""
+MANY = 3
+"""Number of new views from which only every other one is estimated at once, as when a place begins.
+These show nearly all that the others do, which follow with later states."""
 LEAST_POINTS = 20
 """Number of sparse points that give the scale of a map that is not estimated again yet."""
 SAME_SCALE = 5e-4
@@ -65,9 +77,12 @@ class GrowingDepth:
 
         Args:
             views: All views so far.
-            late: Whether the next ones wait already. Only new views are then estimated, and moved
-                ones rescaled. Measured on a sideways walk, where all move often: half the time, and
-                an F-score of .83 instead of .84.
+            late: Whether the next ones wait already. Only every other new view is then estimated,
+                and moved ones are rescaled. Measured on five films that are always late: two
+                thirds of the time, and F-scores at most .014 lower.
+
+        Raises:
+            PartNotMade: No view has depth; see `PhotometricDepth.depth`.
         """
         index = views.index.tolist()
         before = np.roll(views.T_world_camera, 1, axis=0)
@@ -83,11 +98,7 @@ class GrowingDepth:
             i: self._estimates[i] for i, kept in zip(newest, same, strict=True) if kept
         }
         has_map = np.isin(index, list(self._maps))
-        due = ~holds
-        if views.growing:
-            due[-1] = False
-            waiting = np.flatnonzero(due & has_map)[::-1][0 if late else AGAIN :]
-            due[waiting] = False
+        due = _urgent(~holds, has_map, late=late) if views.growing else ~holds
         for row in np.flatnonzero(~holds & ~due & has_map):
             self._maps[index[row]] = _rescaled(self._maps[index[row]], views, int(row))
         if due.any():
@@ -108,10 +119,32 @@ class GrowingDepth:
         wanted = np.flatnonzero(due[rows]).tolist()
         index = views.index[rows].tolist()
         known = {n: self._estimates[i][0] for n, i in enumerate(index) if i in self._estimates}
-        maps = self._estimator.depth_of(select_views(views, rows), wanted, known)
+        try:
+            maps = self._estimator.depth_of(select_views(views, rows), wanted, known)
+        except PartNotMade:
+            if not self._maps:
+                raise
+            # The camera turns on the spot. Earlier views keep their depth.
+            maps = np.full((len(wanted), *views.images.shape[1:3]), np.nan, np.float32)
         for n, depth in zip(wanted, maps, strict=True):
             self._maps[index[n]] = depth
         self._estimates |= {index[n]: (made, cameras[index[n]]) for n, made in known.items()}
+
+
+def _urgent(
+    outdated: npt.NDArray[np.bool_], has_map: npt.NDArray[np.bool_], *, late: bool
+) -> npt.NDArray[np.bool_]:
+    """Return which views of a growing place get a map now, of those that need one; bool [K]."""
+    rows = np.flatnonzero(outdated[:-1])[::-1]
+    is_new = rows > np.flatnonzero(has_map).max(initial=-1)
+    new, older = rows[is_new], rows[~is_new]
+    urgent = np.zeros_like(outdated)
+    if late or len(new) >= MANY:
+        urgent[new[::2]] = True
+    else:
+        urgent[new] = True
+        urgent[older[np.argsort(has_map[older], kind="stable")][:AGAIN]] = True
+    return urgent
 
 
 def _rescaled(depth: npt.NDArray[np.float32], views: Views, row: int) -> npt.NDArray[np.float32]:
@@ -136,10 +169,11 @@ def _same(cameras: list[Camera], others: list[Camera]) -> npt.NDArray[np.bool_]:
     step, known = (np.array([T for T, _ in some]).reshape(-1, 4, 4) for some in (cameras, others))
     focal, known_focal = (np.array([focal for _, focal in some]) for some in (cameras, others))
     far = np.linalg.norm(known[:, :3, 3], axis=1)
-    moved = np.linalg.norm(step[:, :3, 3] - known[:, :3, 3], axis=1) / far
+    moved = np.linalg.norm(step[:, :3, 3] - known[:, :3, 3], axis=1)
     turned = np.linalg.norm(step[:, :3, :3] - known[:, :3, :3], axis=(1, 2)) / np.sqrt(2)
+    zoomed = np.abs(focal / known_focal - 1)
     # NaN compares as False.
-    return (moved < MOVED) & (turned < TURNED) & (np.abs(focal / known_focal - 1) < ZOOMED)
+    return (moved <= MOVED * far) & (turned < TURNED) & (zoomed < ZOOMED)
 
 
 def select_views(views: Views, rows: npt.ArrayLike) -> Views:

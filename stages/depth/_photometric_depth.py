@@ -7,7 +7,6 @@ a large plane of the scene continues and the images match on it.
 
 from __future__ import annotations
 
-from collections import ChainMap
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -72,6 +71,11 @@ class Effort:
     refinement .725, .718, .716."""
     sweep_step_px: float = 1.0
     """Image motion from one plane of the sweep to the next."""
+    sweep_reach: float = 0.0
+    """Share of the way from the center of the image to its corners up to which that step holds."""
+    adjacent: bool = False
+    """Whether the sweep uses only the view before and the view after, instead of the
+    `SWEEP_NEIGHBORS` best. They have the most in common with a view."""
     unseen_cost: int = WORST
     """Cost of the sweep in a neighbor that does not see a point. With a lower one, what a single
     neighbor sees gets its depth as well."""
@@ -88,7 +92,8 @@ class Estimates:
     alone: Map
     """From the images alone."""
     compared: Map | None = None
-    """After a comparison with its neighbors' estimates; None if there was none yet."""
+    """After a comparison with its neighbors' estimates; None for a rough estimate, which only
+    confirms the depth of other views."""
 
     @property
     def latest(self) -> Map:
@@ -135,8 +140,8 @@ class PhotometricDepth:
         Args:
             views: These views and others to compare them with.
             rows: Rows of the views whose depth is wanted.
-            known: Earlier estimates by row, which are not made again; those of `rows` are added.
-                Other views without one only confirm depth, for which a rough estimate is enough.
+            known: Earlier estimates by row, to which new ones are added. Only rough ones of
+                `rows` are made again.
 
         Raises:
             PartNotMade: As for `depth`.
@@ -145,7 +150,7 @@ class PhotometricDepth:
         neighbors = neighbors_or_reason(rig, views.images, self._options.neighbors)
         matcher = _Matcher(rig, neighbors, views.images, self._effort)
         every = range(len(views.images))
-        new = [i for i in rows if i not in known]
+        new = [i for i in rows if i not in known or known[i].compared is None]
         others = [i for i in every if i not in known and i not in new]
         steps = len(new) + len(others) + len(rows) + 1
         done = 0
@@ -160,14 +165,14 @@ class PhotometricDepth:
         with ThreadPoolExecutor(self._threads) as pool:
             for i, made in each(matcher.first, new):
                 known[i] = Estimates(made)
-            rough = {i: Estimates(made) for i, made in each(matcher.rough, others)}
-            estimates = ChainMap(known, rough)
+            for i, made in each(matcher.rough, others):
+                known[i] = Estimates(made)
             # Moving objects must not speak for their surroundings in other views.
-            first = np.stack([estimates[i].alone for i in every])
+            first = np.stack([known[i].alone for i in every])
             witnesses = unmasked(first, views.masks)
             for i, made in each(lambda i: matcher.second(i, first[i], witnesses), rows):
                 known[i] = Estimates(known[i].alone, made)
-            second = np.stack([estimates[i].latest for i in every])
+            second = np.stack([known[i].latest for i in every])
             seen = unmasked(second, views.masks)
             near = np.stack(list(pool.map(lambda i: matcher.agreed(i, second[i], seen), rows)))
             kept = np.stack(list(self._confirmed(pool, matcher, rows, near, witnesses)))
@@ -238,7 +243,7 @@ class _Matcher:
 
     def rough(self, i: int) -> Map:
         """Return the same from the nearest neighbor alone, in less than half of the time."""
-        return self._matched(i, sorted(self.neighbors[i], key=lambda j: abs(j - i))[:1])
+        return self._matched(i, _nearest(i, self.neighbors[i], 1))
 
     def _matched(self, i: int, neighbors: list[int]) -> Map:
         near = np.zeros_like(self._gray[i])
@@ -246,12 +251,13 @@ class _Matcher:
         swept = sweep(
             self.rig,
             i,
-            neighbors[:SWEEP_NEIGHBORS],
+            _nearest(i, neighbors, 2) if effort.adjacent else neighbors[:SWEEP_NEIGHBORS],
             self._small,
             self._small_scale,
             PLANES,
             step_px=effort.sweep_step_px,
             unseen_cost=effort.unseen_cost,
+            reach=effort.sweep_reach,
         )
         if not swept.all():
             return near
@@ -281,6 +287,11 @@ class _Matcher:
             near, evidence = refine(self.rig, i, neighbors, near, self._gray, self.scale, radius)
             near = smooth_planes(near, trust(evidence), SMOOTH_PX)
         return near
+
+
+def _nearest(i: int, neighbors: list[int], count: int) -> list[int]:
+    """Return the neighbors that are nearest to view i in order."""
+    return sorted(neighbors, key=lambda j: abs(j - i))[:count]
 
 
 def _working_size(rows: int, columns: int) -> tuple[int, int]:

@@ -83,7 +83,9 @@ def _correlate(image, windows, others, A, b, planes, unseen, cost):
         for y in range(rows):
             for x in range(0, columns, LANES):
                 low = load(lowest, 0, y, x)
-                store(low + share * (load(lowest, 1, y, x) - low) + 0.5, cost, d, y, x)
+                # The point may be hidden in all others.
+                second = max(min(load(lowest, 1, y, x), unseen), low)
+                store(low + share * (second - low) + 0.5, cost, d, y, x)
 
 
 @kernel()
@@ -211,15 +213,18 @@ def shrink(image: npt.NDArray[np.uint8], size: tuple[int, int]) -> npt.NDArray[n
     return cv2.resize(image, size, interpolation=cv2.INTER_AREA).astype(np.float32)
 
 
-def _travel_px(A, b, shape, lowest: float, highest: float) -> float:
-    """Return the largest motion of the image center over the range, among the views.
+def _travel_px(A, b, shape, lowest: float, highest: float, reach: float = 0.0) -> float:
+    """Return the largest motion of the middle of the image over the range, among the views.
 
-    A [N, 3, 3] and b [N, 3] map to the views; the result is limited to the image's longer side.
+    A [N, 3, 3] and b [N, 3] map to the views; the middle extends to `reach` of the way from the
+    center to the corners. The result is limited to the image's longer side.
     """
-    middle = np.array([shape[1] / 2, shape[0] / 2, 1.0])
+    rows, columns = shape
+    sides = (1 - reach) / 2, (1 + reach) / 2
+    corners = np.array([(x * columns, y * rows, 1.0) for x in sides for y in sides]).T
     ends = []
     for near in (lowest, highest):
-        q = A @ middle + near * b
+        q = A @ corners + near * b[:, :, None]
         ends.append(q[:, :2] / np.maximum(q[:, 2:], 1e-6))
     return float(min(np.linalg.norm(ends[1] - ends[0], axis=1).max(), max(shape)))
 
@@ -234,6 +239,7 @@ def sweep(
     max_cost: int = WORST,
     step_px: float = 1.0,
     unseen_cost: int = WORST,
+    reach: float = 0.0,
 ) -> npt.NDArray[np.float32]:
     """Return the inverse depth of view i at the size of the `small` gray images; 0 unknown.
 
@@ -246,7 +252,10 @@ def sweep(
         planes: Maximum number of inverse depths to try.
         max_cost: Drop pixels with a higher cost, on the scale of `WORST`.
         step_px: Image motion from one plane to the next; a parabola interpolates between them.
-        unseen_cost: Cost in a neighbor whose image does not contain the point.
+        unseen_cost: Cost in a neighbor whose image does not contain the point, and maximum cost
+            in the second best one.
+        reach: Up to which share of the way from the center to the corners `step_px` holds. When
+            the camera moves ahead, the center hardly moves.
     """
     image = small[i]
     if not neighbors:
@@ -257,7 +266,7 @@ def sweep(
         # Without sparse points: from nearly infinity to as near as the planes reach.
         highest = planes * step_px / max(_travel_px(A, b, image.shape, 0, 1e-6), 1e-30) * 1e-6
         lowest = highest / planes
-    wanted = 1 + _travel_px(A, b, image.shape, lowest, highest) / step_px
+    wanted = 1 + _travel_px(A, b, image.shape, lowest, highest, reach) / step_px
     count = int(np.clip(np.ceil(wanted), min(LEAST_PLANES, planes), planes))
     steps = np.linspace(lowest, highest, count, dtype=np.float32)
     # Gray values centered at zero keep the sums small, and so their differences accurate.

@@ -211,43 +211,65 @@ def test_only_what_is_new_or_has_moved_is_estimated_again(views: Views) -> None:
     estimator = Counter()
     asked, growing = estimator.asked, GrowingDepth(estimator)
     index = views.index.tolist()
-    maps = growing.update(part(views, list(range(5)), growing=True))
+    maps = growing.update(part(views, list(range(3)), growing=True))
     # The newest waits for a view after it, or for the end.
-    assert asked == [index[:4]]
-    assert np.isnan(maps[4]).all()
+    assert asked == [index[:2]]
+    assert np.isnan(maps[2]).all()
     maps = growing.update(views)
-    assert asked[1:] == [index[4:]]
-    assert maps[:, 0, 0].tolist() == [1] * 4 + [2] * 6
+    assert asked[1:] == [index[2:]]
+    assert maps[:, 0, 0].tolist() == [1] * 2 + [2] * 8
     poses = views.T_world_camera.copy()
     poses[0, 0, 3] += 0.1
     for _ in range(2):
         maps = growing.update(dataclasses.replace(views, T_world_camera=poses))
         # The first two have another baseline now.
         assert asked[2:] == [index[:2]]
-        assert maps[:, 0, 0].tolist() == [3] * 2 + [1] * 2 + [2] * 6
+        assert maps[:, 0, 0].tolist() == [3] * 2 + [2] * 8
 
 
 def test_a_place_that_is_left_and_seen_again_is_estimated_again(views: Views) -> None:
     growing = GrowingDepth(Counter())
-    for rows in (range(5), range(5, 10), range(5)):
+    for rows in (range(3), range(5, 8), range(3)):
         maps = growing.update(part(views, list(rows), growing=True))
-    assert maps[:4, 0, 0].tolist() == [3] * 4
+    assert maps[:2, 0, 0].tolist() == [3] * 2
 
 
-def test_a_late_place_estimates_only_what_is_new(views: Views) -> None:
+def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> None:
+    estimator = Counter()
+    growing = GrowingDepth(estimator)
+    for count in (6, 7, 8, 9):
+        growing.update(part(views, list(range(count)), growing=True))
+    assert estimator.asked == [
+        views.index[rows].tolist() for rows in ([0, 2, 4], [3, 5], [1, 6], [7])
+    ]
+
+
+def test_a_late_place_estimates_every_other_new_view(views: Views) -> None:
     estimator = Counter()
     growing = GrowingDepth(estimator)
     index = views.index.tolist()
-    growing.update(part(views, list(range(5)), growing=True))
-    poses = views.T_world_camera[:6].copy()
+    growing.update(part(views, list(range(3)), growing=True))
+    poses = views.T_world_camera[:5].copy()
     poses[0, 0, 3] += 0.1
-    moved = part(views, list(range(6)), growing=True, T_world_camera=poses)
+    moved = part(views, list(range(5)), growing=True, T_world_camera=poses)
     growing.update(moved, late=True)
-    assert estimator.asked[1:] == [index[4:5]]
-    # Of those that moved, one with each state.
-    growing.update(moved)
-    growing.update(moved)
-    assert estimator.asked[2:] == [index[1:2], index[:1]]
+    assert estimator.asked[1:] == [index[3:4]]
+    # One with each state: first what was left out, then what moved.
+    for _ in range(4):
+        growing.update(moved)
+    assert estimator.asked[2:] == [index[2:3], index[1:2], index[:1]]
+
+
+def test_a_place_keeps_its_depth_while_the_camera_stays_on_the_spot(views: Views) -> None:
+    rows = [0, 1, 2, *[3] * 8]
+    stays = part(views, rows, index=np.arange(len(rows)), incremental=True)
+    model = multiview.Model(multiview.Config())
+    model.open(Context())
+    for count in range(4, len(rows)):
+        model.process(part(stays, list(range(count)), growing=True))
+    depth = model.process(stays).depth
+    assert np.isfinite(depth[:3]).mean() > 0.5
+    assert np.isnan(depth[-1]).all()
 
 
 def test_what_the_two_newest_views_alone_see_has_depth(views: Views) -> None:
