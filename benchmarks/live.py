@@ -16,7 +16,7 @@ live, and its run folder is read as it changes. A row a film:
 - how long after it was seen twice, at an angle of 2 degrees, a point of the surface is in
   `points.ply`: median, 95th percentile, and the share within the bar of 3 s;
 - surfaces (faces of things, in tiles of at most 1 m) of which half was in `points.ply` within 3 s
-  after half was seen twice, later, and never;
+  after half was seen twice, later, and never; and those that `reel3d run` on the file lacks;
 - the longest time from the frame of a keyframe until its surface was added to `points.ply`;
 - F-score at 5 cm of the cloud when the film ends, of the last one, and of `reel3d run` on the file;
 - how long after a covered lens is free again the camera is back in the same world (bar: 2 s);
@@ -79,6 +79,7 @@ HEADS = [
     "in the cloud after s: median, 95 %",
     "within 3 s",
     "surfaces: in time, late, never",
+    "not in the file's: all, of those never",
     "slowest keyframe s",
     "F: live, end, file",
     "found again s",
@@ -119,6 +120,8 @@ class Result:
     in_time_share: float
     surfaces: tuple[int, int, int]
     """Numbers of those in time, late and missing."""
+    not_in_file: tuple[int, int]
+    """Numbers of surfaces that the cloud of the file lacks, and that both clouds lack."""
     slowest_s: float
     live_f: float
     f: float
@@ -139,7 +142,8 @@ class Result:
         cells += [f"{sum(self.cpu_ms.values()):.0f} ({cpu})", f"{100 * self.tracked_share:.0f} %"]
         cells += [f"{self.live_error_percent:.3f}, {self.error_percent:.4f}"]
         cells += ["{:.1f}, {:.1f}".format(*self.delay_s), f"{100 * self.in_time_share:.0f} %"]
-        cells += ["{}, {}, {}".format(*self.surfaces), f"{self.slowest_s:.1f}"]
+        cells += ["{}, {}, {}".format(*self.surfaces), "{}, {}".format(*self.not_in_file)]
+        cells += [f"{self.slowest_s:.1f}"]
         cells += [
             f"{self.live_f:.3f}, {self.f:.3f}, {self.file_f:.3f}",
             f"{self.found_again_s:.1f}",
@@ -165,6 +169,7 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
     solids = FILMS["corridor" if case.name == DRIFTING else case.name](640).scene.solids
     surface_s = surface_delays(film, solids, live_clouds, seconds)
     in_time, missing = int(np.sum(surface_s <= GRACE_S)), int(np.isinf(surface_s).sum())
+    lacks = np.isinf(surface_delays(film, solids, [(0.0, cloud)], seconds))
     last = clouds(run, film, run.states[CLOUD][-1:])
 
     def error(states: list[State]) -> float:
@@ -181,6 +186,7 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
         delay_s=tuple(np.percentile(late_s, [50, 95])) if len(late_s) else (np.nan, np.nan),
         in_time_share=float(np.mean(late_s <= GRACE_S)) if len(late_s) else np.nan,
         surfaces=(in_time, len(surface_s) - in_time - missing, missing),
+        not_in_file=(int(lacks.sum()), int(np.isinf(surface_s[lacks]).sum())),
         slowest_s=float(keyframe_delays(run, film).max(initial=0)),
         live_f=f_score(film, live_clouds[-1][1], seconds) if live_clouds else 0.0,
         f=f_score(film, last[-1][1], seconds) if last else 0.0,

@@ -43,8 +43,10 @@ def main() -> int:
         with suppress(OSError):
             sys.stdout.flush()
         os._exit(code)
-    # Python would search everything for garbage before it exits, which takes up to 0.4 s.
-    gc.freeze()
+    # Python would search everything for garbage before it exits, which takes up to 0.4 s. Triton,
+    # which transformers imports, needs that: it prints dozens of lines about what is left over.
+    if "triton" not in sys.modules:
+        gc.freeze()
     return code
 
 

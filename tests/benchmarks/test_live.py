@@ -185,7 +185,7 @@ def test_a_row_has_a_cell_for_each_head():
     result = Result(
         name="arc", kind="", dropped_share=0.0, cpu_ms={"main": 9.0}, tracked_share=1.0,
         live_error_percent=0.1, error_percent=0.01, delay_s=(1.0, 2.0), in_time_share=0.99,
-        live_f=0.8, f=0.9, slowest_s=2.0, surfaces=(9, 1, 0),
+        live_f=0.8, f=0.9, slowest_s=2.0, surfaces=(9, 1, 0), not_in_file=(2, 0),
         file_f=0.9, found_again_s=float("nan"), places=1, psnr_db=30.0, code=0, rest_s=9.0,
         sum_ms=3.0,
     )  # fmt: skip

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections.abc import Callable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,13 @@ def test_only_the_given_subcommand_is_loaded() -> None:
     }
     assert "pipeline.cli.ask" in loaded["ask"]
     assert not {"pipeline.cli.ask", "pipeline.cli.plan", "numba", "scipy"} & {*loaded["run"]}
+
+
+@pytest.mark.skipif(find_spec("triton") is None, reason="torch came without Triton")
+def test_the_command_ends_quietly_after_triton_was_imported() -> None:
+    code = "import triton; from pipeline.cli.__main__ import main; raise SystemExit(main())"
+    words = [sys.executable, "-c", code, "options", "export.flow_video"]
+    assert subprocess.run(words, capture_output=True, text=True, check=True).stderr == ""
 
 
 def test_options_of_one_format(capsys: Say) -> None:
