@@ -9,6 +9,7 @@ continue as a separate item. Stages that may crash run in child processes
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -65,6 +66,10 @@ and surface catch up faster than poses, since they skip states."""
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
 
+PATIENCE_S = 10.0
+"""How long the finished place of a camera waits for the splats of an earlier state. They train only
+on idle cores, and would take hours while other programs leave none."""
+
 Messages = dict[type, Any]
 """A work item: the messages of one clip, or of the end of the stream, by type."""
 EVENTS = {Actions, Tracks}
@@ -85,6 +90,8 @@ class LocalRunner:
     workers_peak_bytes: int = 0
     _place: list[Prefetch[Messages]] = field(default_factory=list[Prefetch[Any]])
     """What waits for the parts of the chain that a growing place passes through."""
+    _finished_at: float = math.inf
+    """When the finished place of a camera reached the splats (`time.monotonic`, s)."""
 
     def run(self) -> None:
         """Run the planned stages; on return every stage has its state and meter.
@@ -107,6 +114,8 @@ class LocalRunner:
             # grows does not wait for its splats. Those of a file are trained once, at its end.
             wanted = {kind for part in later for one in part for kind in one.link.ports.reads}
             items = _only(items, wanted, growing=self.live or len(later) > 1)
+            if self.live and len(later) == 1:
+                items = self._noting_the_end(items)
             items = Prefetch(
                 items, 1, "place", replaced=_grows if self.live else None, niceness=niceness
             )
@@ -186,6 +195,21 @@ class LocalRunner:
         for runner in ahead[:1]:
             runner.open()
         return _after_first(items, lambda: [runner.open() for runner in ahead[1:]])
+
+    def _noting_the_end(self, items: Items) -> Items:
+        """Pass the states of a place on, and record when it no longer grows."""
+        try:
+            for item in items:
+                if Views in item and not getattr(item[Views], "growing", False):
+                    self._finished_at = min(self._finished_at, time.monotonic())
+                yield item
+            self._finished_at = min(self._finished_at, time.monotonic())
+        finally:
+            _close(items)
+
+    def overdue(self) -> bool:
+        """Return whether the finished place has waited too long for earlier states."""
+        return time.monotonic() > self._finished_at + PATIENCE_S
 
     def context(self, name: str, report: Callable[[Event], None]) -> Context:
         """Return the context of a stage that starts from its initial state."""
@@ -366,7 +390,7 @@ class _StageRunner:
         self._growing = self._planned.link.part > 0 and any(
             getattr(message, "growing", False) for message in item.values()
         )
-        if self._growing and time.monotonic() < self._again_at:
+        if self._growing and (time.monotonic() < self._again_at or self._runner.overdue()):
             return
         if was_growing:
             # Only what is said of the latest state of the place counts.
@@ -403,7 +427,8 @@ class _StageRunner:
 
     def _process(self, arguments: dict[str, Any]) -> Iterator[Any]:
         if self._child is not None:
-            return self._living_child(self._child).process(arguments)
+            give_up = self._runner.overdue if self._growing else None
+            return self._living_child(self._child).process(arguments, give_up)
         assert self._stage is not None
         return iterate(self._stage.process(**arguments))
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import faulthandler
 import functools
 import gc
+import math
 import os
 import signal
 import socket
@@ -41,6 +42,8 @@ __all__ = ["ChildProcess", "StageBug", "stop_sources"]
 
 CHILD_GRACE_S = 5.0
 """Time for a child to close its stages, s."""
+ASK_S = 0.5
+"""Time between two checks whether a call is still worth waiting for, s."""
 SNAPSHOTS = "snapshots"
 """Folder of the snapshots in the scratch folder of a stage."""
 
@@ -119,9 +122,17 @@ class ChildProcess:
         if self.stopped:
             self.stop()
 
-    def process(self, messages: dict[str, Any]) -> Iterator[Any]:
-        """Call `process` with messages by parameter name, and yield the results."""
-        yield from self._call("process", messages)
+    def process(
+        self, messages: dict[str, Any], give_up: Callable[[], bool] | None = None
+    ) -> Iterator[Any]:
+        """Call `process` with messages by parameter name, and yield the results.
+
+        Args:
+            messages: Arguments of the call.
+            give_up: Asked while the call takes long. If it returns True, the call ends without
+                further results, and another process continues from the last snapshot.
+        """
+        yield from self._call("process", messages, give_up)
 
     def finish(self) -> Iterator[Any]:
         """Signal the end of the stream and yield the results."""
@@ -158,7 +169,9 @@ class ChildProcess:
                 worker.process.wait(CHILD_GRACE_S)
             worker.end()
 
-    def _call(self, verb: str, payload: Any) -> Iterator[Any]:
+    def _call(
+        self, verb: str, payload: Any, give_up: Callable[[], bool] | None = None
+    ) -> Iterator[Any]:
         connection = self._connection
         if connection is None:
             raise WorkerDied(f"{self._name}: its process has ended")
@@ -168,14 +181,22 @@ class ChildProcess:
                 yield from self._replies(connection)
             self._busy = True
             send(connection, (verb, payload))
-            yield from self._replies(connection)
+            yield from self._replies(connection, give_up)
         except (EOFError, ConnectionError, BrokenPipeError):
             raise WorkerDied(self._death_reason()) from None
 
-    def _replies(self, connection: Connection) -> Iterator[Any]:
+    def _replies(
+        self, connection: Connection, give_up: Callable[[], bool] | None = None
+    ) -> Iterator[Any]:
         """Yield the results of one call."""
         while True:
-            if self._deadline_s is not None and not connection.poll(self._deadline_s):
+            since, limit_s = time.monotonic(), self._deadline_s or math.inf
+            while not connection.poll(min(ASK_S, limit_s)):
+                if give_up is not None and give_up():
+                    self.restart()
+                    return
+                if time.monotonic() - since < limit_s:
+                    continue
                 self._kill()
                 raise WorkerDied(
                     f"{self._name} gave no sign of life for {self._deadline_s:g} s and was ended"

@@ -188,7 +188,8 @@ def load(
         )
     except ImportError as error:
         # The message names the library and how to install it.
-        raise UsageError(f"{weights.id} needs another library: {one_line(error)}") from None
+        needs = one_line(error).partition(" Please note")[0]
+        raise UsageError(f"{weights.id} needs another library: {needs}") from None
     except Exception as error:
         raise UsageError(
             f"{weights.id} cannot be read ({one_line(error)}); it may be damaged or truncated: "

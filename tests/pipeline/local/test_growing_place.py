@@ -1,5 +1,6 @@
 """States of a camera's place in the local runner."""
 
+import json
 from collections import Counter
 from pathlib import Path
 
@@ -27,3 +28,19 @@ def test_splats_get_a_state_again_until_a_newer_one_waits(
     assert len(set(states)) > 1
     most = max(Counter(states).values())
     assert most == 3 if passes == 3 else most > 3
+
+
+def test_the_finished_place_does_not_wait_for_starved_splats(
+    short_film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pipeline.local.runner.PATIENCE_S", 0.5)
+    source, calls = Source(uri=str(short_film), shown="film", name="film"), tmp_path / "calls.txt"
+    words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
+    words += ("pose.model=growing", "splat.model=starved", f"splat.calls={calls}")
+    with misbehaving():
+        config = load(file=SCRIPTED, overrides=words, uri=source.uri)
+        run(source, config, tmp_path / "out", SilentListener())
+    assert len(calls.read_text().split()) == 1
+    stages = json.loads((tmp_path / "out" / "manifest.json").read_text())["stages"]
+    (splat,) = (stage for stage in stages if stage["step"] == "splat")
+    assert (splat["state"], splat["losses"]) == ("made", [])
