@@ -396,3 +396,6 @@ def _validated(config: type[AnyOptions], values: Mapping[str, Any], where: str) 
 
 HEAD_DEADLINE_S = 120.0
 """Time without a response after which the decoder counts as hung."""
+SPLAT_PATIENCE_S = 10.0
+"""Time that the finished place of a camera waits for the splats of an earlier state. They train
+only on idle cores, and would take many minutes while other programs leave none."""

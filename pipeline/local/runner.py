@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from pipeline.chain import HEAD, PARTS, STREAM_LEVEL
-from pipeline.config import HEAD_DEADLINE_S, RunOptions
+from pipeline.config import HEAD_DEADLINE_S, SPLAT_PATIENCE_S, RunOptions
 from pipeline.contract import (
     Actions,
     Context,
@@ -65,10 +65,6 @@ and surface catch up faster than poses, since they skip states."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
-
-PATIENCE_S = 10.0
-"""How long the finished place of a camera waits for the splats of an earlier state. They train only
-on idle cores, and would take hours while other programs leave none."""
 
 Messages = dict[type, Any]
 """A work item: the messages of one clip, or of the end of the stream, by type."""
@@ -209,7 +205,7 @@ class LocalRunner:
 
     def overdue(self) -> bool:
         """Return whether the finished place has waited too long for earlier states."""
-        return time.monotonic() > self._finished_at + PATIENCE_S
+        return time.monotonic() > self._finished_at + SPLAT_PATIENCE_S
 
     def context(self, name: str, report: Callable[[Event], None]) -> Context:
         """Return the context of a stage that starts from its initial state."""

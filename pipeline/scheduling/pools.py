@@ -52,6 +52,8 @@ class Worker:
     """Tasks that were sent and have not returned; the first one runs."""
     since: float = 0.0
     """Time when the first of `tasks` began to run, or when the worker fell idle."""
+    holds_up_since: float = float("inf")
+    """Time from which the finished place has waited for its task on an earlier state."""
     started: float = 0.0
     """Time when it was started."""
     busy_s: float = 0.0

@@ -13,9 +13,11 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
+from pipeline.config import SPLAT_PATIENCE_S
+from pipeline.contract import Splats
 from pipeline.scheduling.admission import Admission
 from pipeline.scheduling.backend import WorkerLost
-from pipeline.scheduling.pools import WorkerPool
+from pipeline.scheduling.pools import Worker, WorkerPool
 from pipeline.scheduling.stage_failures import StageFailures, withdraw
 from pipeline.scheduling.streams import Stream
 from pipeline.scheduling.tasks import StageState, Task
@@ -199,7 +201,7 @@ class WorkerFailures:
                 self._stage_failures.give_up_task(stream, task, failure.text)
 
     def watch_deadlines(self) -> None:
-        """Kill workers whose current task has exceeded its deadline."""
+        """Kill workers whose current task has exceeded its deadline, or is no longer needed."""
         now = self._workers.backend.now()
         for pool in list(self._workers.pools):
             for worker in list(pool.workers):
@@ -213,6 +215,30 @@ class WorkerFailures:
                     self._workers.backend.kill(worker)
                     reason = f"{pool.name} gave no sign of life for {limit:g} s and was ended"
                     self.died(WorkerLost(worker=worker, reason=reason))
+                elif _holds_up(worker):
+                    worker.holds_up_since = min(worker.holds_up_since, now)
+                    if now - worker.holds_up_since > SPLAT_PATIENCE_S:
+                        self._abandon_state(worker)
+
+    def _abandon_state(self, worker: Worker) -> None:
+        """Replace a worker in the middle of a state of a growing place, without repeating it."""
+        state, *later = worker.tasks
+        stream = self._workers.stream_of(state.stream)
+        self._workers.kill(worker)
+        for task in later:
+            self._workers.submit(stream, task)
+        stream.dataflow.grown(state, {})
+        self._workers.wake(worker.pool)
+
+
+def _holds_up(worker: Worker) -> bool:
+    """Return whether a worker trains the splats of a growing place while the finished one waits."""
+    if not worker.tasks or worker.tasks[0].kind != "grow":
+        return False
+    stage = worker.tasks[0].stage
+    tasks = [*worker.tasks, *(task for _, _, task in worker.pool.waiting)]
+    finished = any(task.stage is stage and task.kind != "grow" for task in tasks)
+    return finished and Splats in stage.planned.link.ports.makes
 
 
 def _blame(task: Task, why: str) -> str:

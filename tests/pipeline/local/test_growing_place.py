@@ -33,7 +33,7 @@ def test_splats_get_a_state_again_until_a_newer_one_waits(
 def test_the_finished_place_does_not_wait_for_starved_splats(
     short_film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pipeline.local.runner.PATIENCE_S", 0.5)
+    monkeypatch.setattr("pipeline.local.runner.SPLAT_PATIENCE_S", 0.5)
     source, calls = Source(uri=str(short_film), shown="film", name="film"), tmp_path / "calls.txt"
     words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
     words += ("pose.model=growing", "splat.model=starved", f"splat.calls={calls}")

@@ -406,6 +406,17 @@ def test_splats_get_a_state_again_until_a_newer_one_waits(
         assert counts == (3, 3) if passes == 3 else min(counts) > 3
 
 
+def test_the_finished_place_does_not_wait_for_starved_splats(tmp_path: Path) -> None:
+    slow = {"splat/starved": 200.0, "sample/scripted": 4.0, "decode/scripted": 4.0}
+    calls = tmp_path / "calls.txt"
+    words = ("splat.model=starved", f"splat.calls={calls}")
+    source = film(tmp_path, frames=9, camera=True)
+    FaultyRun([source], tmp_path / "out", Faults(slow=slow), *GROWING, *words, live=True).go()
+    assert not calls.exists(), "no state was waited for"
+    made = outcome(tmp_path / "out" / "film")
+    assert (made["exit"], made["stages"]["splat/starved"][3]) == (0, [])
+
+
 def test_a_resumed_run_still_says_that_the_decoder_failed(tmp_path: Path, local: Any) -> None:
     source = film(tmp_path, breaks_at=8)
     FaultyRun([source], tmp_path / "out", Faults(slow={"export/clips": 3.0})).go(8.0)

@@ -14,5 +14,5 @@ class Model(scripted.Model):
     def process(self, views: Views, points: Points) -> Splats:
         splats = super().process(views, points)
         if views.growing:
-            time.sleep(3600)
+            time.sleep(30)
         return splats
