@@ -28,7 +28,7 @@ QUICK = Effort(
 With few neighbors, one that agrees is enough: means over all states of .79, .76 and .71 instead of
 .76, .75 and .71. With an `unseen_cost` of 45 to 80, F-scores of six films are .001 to .007
 higher. The adjacent views in the sweep give the F-scores of the best four within .006, in a fifth
-less time."""
+less time; on six real clips, they leave up to 2 % more of the pixels unknown."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
 AGAIN = 1
@@ -78,8 +78,8 @@ class GrowingDepth:
         Args:
             views: All views so far.
             late: Whether the next ones wait already. Only every other new view is then estimated,
-                and moved ones are rescaled. Measured on five films that are always late: two
-                thirds of the time, and F-scores at most .014 lower.
+                and moved ones are rescaled. Measured on six films that are always late: a fifth
+                less time, and F-scores at most .014 lower.
 
         Raises:
             PartNotMade: No view has depth; see `PhotometricDepth.depth`.
