@@ -189,18 +189,18 @@ class ChildProcess:
         self, connection: Connection, give_up: Callable[[], bool] | None = None
     ) -> Iterator[Any]:
         """Yield the results of one call."""
+        limit_s = self._deadline_s or math.inf
         while True:
-            since, limit_s = time.monotonic(), self._deadline_s or math.inf
+            since = time.monotonic()
             while not connection.poll(min(ASK_S, limit_s)):
                 if give_up is not None and give_up():
                     self.restart()
                     return
-                if time.monotonic() - since < limit_s:
-                    continue
-                self._kill()
-                raise WorkerDied(
-                    f"{self._name} gave no sign of life for {self._deadline_s:g} s and was ended"
-                )
+                if time.monotonic() - since >= limit_s:
+                    self._kill()
+                    raise WorkerDied(
+                        f"{self._name} gave no sign of life for {limit_s:g} s and was ended"
+                    )
             kind, value = receive(connection)
             if kind == "message":
                 yield value

@@ -187,9 +187,7 @@ def load(
             dtype=getattr(torch, options.precision),
         )
     except ImportError as error:
-        # The message names the library and how to install it.
-        needs = one_line(error).partition(" Please note")[0]
-        raise UsageError(f"{weights.id} needs another library: {needs}") from None
+        raise UsageError(f"{weights.id} needs another library: {_missing(error)}") from None
     except Exception as error:
         raise UsageError(
             f"{weights.id} cannot be read ({one_line(error)}); it may be damaged or truncated: "
@@ -223,12 +221,17 @@ def processor(auto: str, weights: Checkpoint, **options: Any) -> Any:
             str(weights.path), local_files_only=True, trust_remote_code=False, **options
         )
     except ImportError as error:
-        raise UsageError(f"{weights.id} needs another package: {one_line(error)}") from None
+        raise UsageError(f"{weights.id} needs another package: {_missing(error)}") from None
     except Exception as error:
         raise UsageError(
             f"{weights.id} does not say how its input is prepared ({one_line(error)}); it needs "
             "the preprocessor_config.json (and tokenizer) that belong to it"
         ) from None
+
+
+def _missing(error: ImportError) -> str:
+    """Return what transformers says of a library and its installation, without its last advice."""
+    return one_line(error).partition(" Please note")[0]
 
 
 def _transformers() -> Any:
