@@ -158,3 +158,8 @@ def here(
     yield call
     root.handlers[:] = handlers
     root.setLevel(level)
+
+
+def pytest_unconfigure() -> None:
+    """Let Python free everything when it exits: Triton prints what is left over."""
+    gc.unfreeze()
