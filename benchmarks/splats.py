@@ -5,11 +5,11 @@
     python -m benchmarks.splats threads               one thread against two, same steps
     python -m benchmarks.splats clips [NAME ...]      real clips, with what `reel3d run` estimates
     python -m benchmarks.splats growing [SECONDS]     a growing place against a complete one
-    python -m benchmarks.splats live RUN              the same for what `reel3d watch` has made
+    python -m benchmarks.splats live RUN ...          the same for what `reel3d watch` has made
 
-Seconds are of CPU time on one thread. Every 8th view is held out. "cloud" is what one gets without
-training: the point cloud's own colors drawn into the held-out views, holes closed with the
-nearest color.
+Seconds are of CPU time, on one thread except for `live`. Every 8th view is held out. "cloud" is
+what one gets without training: the point cloud's own colors drawn into the held-out views, holes
+closed with the nearest color.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.pose import keyframes_of
 from pipeline.cli.main import main as reel3d
-from pipeline.contract import Context, Points, Views
+from pipeline.contract import Context, Points, Splats, Views
 from pipeline.contract.stage import find, options_of
 from pipeline.storage import STATE, RunFolder
 from stages._geometry.transforms import invert, project, scale_intrinsics
@@ -46,7 +46,7 @@ from stages.splat._cpu import CpuBackend
 from stages.splat._initial import initial_gaussians, scene_points
 from stages.splat._options import TrainingOptions
 from stages.splat._schedule import Budget
-from stages.splat._session import Session
+from stages.splat._session import Session, _some
 from stages.splat._start import scene_scale, usual_count
 from stages.splat._train import Trainer
 from stages.splat._training_views import HELD_OUT_EVERY, TrainingViews
@@ -124,12 +124,15 @@ def train(
     points: Points | None = None,
     threads: int = 1,
     steps: int | None = None,
+    held_out: list[int] | None = None,
     clock: Callable[[], float] = time.process_time,
 ) -> tuple[Trainer, dict[str, float]]:
     """Train by CPU time (or by steps) as `splat/cpu` does; return what came out."""
     options = TrainingOptions()
     backend = CpuBackend(threads)
     training_views = TrainingViews(views, options.largest_px, "cpu")
+    if held_out is not None:
+        training_views.hold_out(held_out)
     most = usual_count(training_views)
     xyz, rgb = scene_points(views, points, most, 0)
     began = clock()
@@ -239,23 +242,32 @@ def growing(moment_s: float, last_s: float, width: int = 320) -> None:
     backend.close()
 
 
-def live(run: Path) -> None:
-    """Print the quality of a live run, and that of its final views and surface at equal CPU time.
+def live(runs: list[Path]) -> None:
+    """Print the quality of live runs, and that of their final views and surface at equal CPU time.
 
-    While a place grows, at most 4 of the held-out views are measured.
+    The latter are trained on two threads, like those of a file: a second thread adds CPU time. The
+    same views are held out; while a place grows, at most 4 of them are measured.
     """
-    views, points = kept(run)
-    stages = json.loads((run / "manifest.json").read_text())["stages"]
-    stage = next(stage for stage in stages if stage["step"] == "splat")
-    metrics, (end_s, psnr) = stage["metrics"], stage["curves"]["growing_psnr_db"][-1]
-    train(views, 1e9, steps=3, points=points)
-    print("| | CPU-s | live: held-out dB | from the final views: dB |\n|---|---|---|---|")
-    for name, seconds, reached in (
-        (f"last state that grew, after {end_s:.0f} s", metrics["growing_cpu_s"], psnr),
-        ("at the end", metrics["cpu_s"], metrics["held_out_psnr_db"]),
-    ):
-        _, found = train(views, seconds, points=points)
-        print(f"| {name} | {seconds:.1f} | {reached:.2f} | {found['PSNR']:.2f} |", flush=True)
+    compared = "dB: live, from the final views"
+    print(f"| run | CPU-s while it grew | {compared} | CPU-s in all | {compared} |")
+    print("|---" * 5 + "|")
+    for run in runs:
+        views, points = kept(run)
+        splats = RunFolder(run).kept(next((run / STATE).glob("*.Splats.*.npz")).name)
+        assert isinstance(splats, Splats)
+        stages = json.loads((run / "manifest.json").read_text())["stages"]
+        stage = next(stage for stage in stages if stage["step"] == "splat")
+        metrics, held_out = stage["metrics"], splats.held_out
+        train(views, 1e9, steps=3, points=points)
+        cells = [str(run)]
+        for seconds, reached, measured in (
+            (metrics["growing_cpu_s"], stage["curves"]["growing_psnr_db"][-1][1], _some(held_out)),
+            (metrics["cpu_s"], metrics["held_out_psnr_db"], held_out),
+        ):
+            trainer, _ = train(views, seconds, points=points, threads=2, held_out=held_out.tolist())
+            trainer.backend = CpuBackend(1)
+            cells += [f"{seconds:.1f}", f"{reached:.1f}, {trainer.measure(measured)[0]:.1f}"]
+        print("| " + " | ".join(cells) + " |", flush=True)
 
 
 def grown_room(width: int) -> tuple[list[tuple[Views, Points]], tuple[Views, Points]]:
@@ -331,7 +343,7 @@ def main() -> None:
     if what == "growing":
         growing(2.0, (budgets or [14.0])[0])
     elif what == "live":
-        live(Path(rest[0]))
+        live([Path(word) for word in rest])
     elif what == "clips":
         by_clip(budgets or [60.0, 300.0], [w for w in rest if w in CLIPS] or list(CLIPS))
     elif what == "threads":

@@ -16,7 +16,7 @@ from pipeline.errors import PartNotMade
 from stages._gaussians.spherical_harmonics import SH0
 from stages._geometry.transforms import invert, project
 
-__all__ = ["NAMES", "initial_gaussians", "scene_points"]
+__all__ = ["NAMES", "initial_gaussians", "isotropic_gaussians", "scene_points"]
 
 Array = npt.NDArray[Any]
 
@@ -84,12 +84,19 @@ def initial_gaussians(
 
     Their neighbors, which determine their size, include those `beside` them, [M, 3].
     """
+    return isotropic_gaussians(xyz, rgb, _spacing(xyz, beside), degree, device)
+
+
+def isotropic_gaussians(
+    xyz: Array, rgb: npt.NDArray[np.uint8], sizes: Array, degree: int, device: str
+) -> dict[str, Parameter]:
+    """Return Gaussians of opacity 0.5 at the points [N, 3], with standard deviations [N]."""
     count = len(xyz)
     quats = torch.zeros(count, 4)
     quats[:, 0] = 1
     tensors: dict[str, Tensor] = {
         "means": torch.from_numpy(xyz.astype(np.float32)),
-        "scales": torch.from_numpy(np.log(_spacing(xyz, beside))).float()[:, None].repeat(1, 3),
+        "scales": torch.from_numpy(np.log(sizes)).float()[:, None].repeat(1, 3),
         "quats": quats,
         "opacities": torch.logit(torch.full((count,), OPACITY)),
         "sh0": torch.from_numpy((rgb.astype(np.float32) / 255 - 0.5) / np.float32(SH0))[:, None],

@@ -19,7 +19,7 @@ from stages.splat._grown import Grown
 from stages.splat._initial import initial_gaussians, scene_points
 from stages.splat._memory import fits
 from stages.splat._schedule import Budget
-from stages.splat._seeding import add_unexplained, all_points
+from stages.splat._seeding import add_unexplained, all_points, fill_holes
 from stages.splat._train import Trainer
 from stages.splat._training_views import TrainingViews
 
@@ -187,6 +187,7 @@ def _continue(trainer: Trainer, grown: Grown, views: Views, points: Points | Non
     if trainer.measure(compared)[0] < quality + BETTER_DB:
         trainer.replace_tensors(from_points)
         return
+    fill_holes(trainer)
     trainer.most = trainer.room
     planned = trainer.budget.steps
     share = MOST_REPLACED if planned is None else grown.steps / max(grown.steps + planned, 1)

@@ -189,8 +189,8 @@ class Trainer:
             trained, np.clip((drawn.mean() + 1) // (drawn + 1), 1, MOST_OFTEN).astype(int)
         )
 
-    def render(self, view: TrainingView, degree: int) -> Rendering:
-        """Render the Gaussians from a view's camera."""
+    def render(self, view: TrainingView, degree: int, *, depth: bool = False) -> Rendering:
+        """Render the Gaussians from a view's camera, with their depth if asked."""
         return self.backend.render(
             self.gaussians,
             self.corrections.view(view.number, view.viewmat),
@@ -199,6 +199,7 @@ class Trainer:
             degree=degree,
             background=self.background,
             antialiased=self.options.antialiased,
+            depth=depth,
         )
 
     def _set_rates(self, p: float) -> None:

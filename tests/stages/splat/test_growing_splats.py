@@ -210,6 +210,29 @@ def test_training_goes_on_after_the_stream(grown: Any) -> None:
     assert times[0] > 0.4
 
 
+def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
+    """The splats have grown on all but the left of the room, where there is no surface."""
+    _, views, splats = splatted.room()
+    present = splats.means[:, 0] > np.percentile(splats.means[:, 0], 15)
+    parts = {field: getattr(splats, field)[present] for field in (*PARTS.values(), "sh")}
+    before = grown_of(replace(splats, **parts), views, reach=2.5)
+    before = replace(before, drawn=dict.fromkeys(np.delete(views.index, np.s_[::8]).tolist(), 1))
+    xyz = parts["means"][::100]
+    rgb = np.zeros(xyz.shape, np.uint8)
+    points = Points(xyz=xyz, rgb=rgb, normals=np.zeros_like(xyz), voxel_size=0.02)
+    stage, backend = cpu.Model(cpu.Config(gaussians=100_000, degree=0)), CpuBackend(1)
+
+    def black_share(views: Views) -> float:
+        """Return the share of the worst trained view that is missing."""
+        trainer = _start.start(stage, backend, views, points, before, time.perf_counter)
+        trained = map(trainer.training_views.get, trainer.training_views.trained.tolist())
+        return max(float((trainer.render(view, 0).alpha < 0.5).float().mean()) for view in trained)
+
+    assert black_share(replace(views, growing=True)) > 0.1
+    assert black_share(views) < 0.02
+    backend.close()
+
+
 def test_splats_that_do_not_fit_the_final_poses_are_replaced(grown: Any) -> None:
     stage, _, points = grown
     stage.config = stage.config.model_copy(update={"steps": 0})
