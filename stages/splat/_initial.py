@@ -16,7 +16,7 @@ from pipeline.errors import PartNotMade
 from stages._gaussians.spherical_harmonics import SH0
 from stages._geometry.transforms import invert, project
 
-__all__ = ["NAMES", "initial_gaussians", "isotropic_gaussians", "scene_points"]
+__all__ = ["NAMES", "initial_gaussians", "isotropic_gaussians", "scene_points", "spacing"]
 
 Array = npt.NDArray[Any]
 
@@ -67,24 +67,19 @@ def _seen(xyz: Array, views: Views) -> npt.NDArray[np.bool_]:
     height, width = views.images.shape[1:3]
     seen = np.zeros(len(xyz), np.bool_)
     for K, T in zip(views.intrinsics, views.T_world_camera, strict=True):
-        uv, z = project(xyz, K, invert(T))
+        rows = np.flatnonzero(~seen)
+        uv, z = project(xyz[rows], K, invert(T))
+        u, v = uv.T
         with np.errstate(invalid="ignore"):
-            seen |= (z > 0) & (uv >= 0).all(axis=1) & (uv < (width, height)).all(axis=1)
+            seen[rows] = (z > 0) & (u >= 0) & (v >= 0) & (u < width) & (v < height)
     return seen
 
 
 def initial_gaussians(
-    xyz: Array,
-    rgb: npt.NDArray[np.uint8],
-    degree: int,
-    device: str,
-    beside: Array | None = None,
+    xyz: Array, rgb: npt.NDArray[np.uint8], degree: int, device: str
 ) -> dict[str, Parameter]:
-    """Return isotropic Gaussians of opacity 0.5 at the points [N, 3], with colors [N, 3].
-
-    Their neighbors, which determine their size, include those `beside` them, [M, 3].
-    """
-    return isotropic_gaussians(xyz, rgb, _spacing(xyz, beside), degree, device)
+    """Return isotropic Gaussians of opacity 0.5 at the points [N, 3], with colors [N, 3]."""
+    return isotropic_gaussians(xyz, rgb, spacing(xyz), degree, device)
 
 
 def isotropic_gaussians(
@@ -105,8 +100,11 @@ def isotropic_gaussians(
     return {name: Parameter(tensors[name].contiguous().to(device)) for name in NAMES}
 
 
-def _spacing(xyz: Array, beside: Array | None) -> npt.NDArray[np.float64]:
-    """Return the root mean square distance of each point to its three nearest neighbors."""
+def spacing(xyz: Array, beside: Array | None = None) -> npt.NDArray[np.float64]:
+    """Return the root mean square distance of each point to its three nearest neighbors.
+
+    These include the points `beside` them, [M, 3].
+    """
     if len(xyz) == 0:
         return np.zeros(0)
     everything = xyz if beside is None else np.concatenate([xyz, beside])
@@ -115,7 +113,7 @@ def _spacing(xyz: Array, beside: Array | None) -> npt.NDArray[np.float64]:
         return np.full(len(xyz), 0.01 * extent)
     nearest = min(NEIGHBORS, len(everything) - 1)
     distance, _ = cKDTree(everything).query(xyz, k=nearest + 1)
-    spacing = np.sqrt(np.mean(np.square(distance[:, 1:]), axis=1))
+    apart = np.sqrt(np.mean(np.square(distance[:, 1:]), axis=1))
     # Clipped: duplicates would have no size, and outliers that of the scene.
-    middle = float(np.median(spacing))
-    return np.clip(spacing, max(0.05 * middle, 1e-7 * extent), 20 * middle or extent)
+    middle = float(np.median(apart))
+    return np.clip(apart, max(0.05 * middle, 1e-7 * extent), 20 * middle or extent)

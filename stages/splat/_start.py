@@ -16,10 +16,11 @@ from stages._geometry.transforms import invert, project
 from stages.splat._contract import RenderBackend
 from stages.splat._frozen import LARGE, Paged, active_views, within_sight
 from stages.splat._grown import Grown
+from stages.splat._holes import fill_holes
 from stages.splat._initial import initial_gaussians, scene_points
 from stages.splat._memory import fits
 from stages.splat._schedule import Budget
-from stages.splat._seeding import add_unexplained, all_points, fill_holes
+from stages.splat._seeding import add_unexplained, all_points
 from stages.splat._train import Trainer
 from stages.splat._training_views import TrainingViews
 
@@ -40,6 +41,9 @@ SCALE_POINTS = 5000
 """Number of points that give the scale of such a state."""
 MEANWHILE = (0.3, 0.95)
 """Part of the schedule for such a state: from full resolution on."""
+YOUNG, WHILE_YOUNG = 5, (0.05, 0.95)
+"""Steps on the average view below which it begins at half resolution instead. Measured on three
+films: up to 1.7 times the steps, and 0.2 to 0.6 dB more."""
 STEPS_A_VIEW = 50
 """Training steps for a state that no other follows. Its moments then share one pass through that
 part of the schedule. Measured on an arc after 20 moments: 29.3 dB; with a pass each, 28.1 dB at
@@ -53,7 +57,7 @@ USUAL_VIEWS = 56
 """Number of views of a growing place above which it has more Gaussians than by default."""
 MOST_ACTIVE, MOST_IN_ALL = 2, 8
 """Largest number of Gaussians of a large place that are trained at once, and of all with the frozen
-ones, as multiples of the default number. Beyond, the most transparent ones are dropped."""
+ones, as multiples of the default number. Beyond, transparent ones are dropped first."""
 
 MOST_REPLACED = 0.35
 """Largest share of the final training's schedule that training in earlier states can replace."""
@@ -122,10 +126,12 @@ def planned_steps(views: Views) -> int:
 
 def _part_of_schedule(grown: Grown | None, views: Views) -> tuple[float, float]:
     """Return the shares of the schedule at which a moment begins and ends."""
+    young = grown is None or grown.steps < YOUNG * len(views.index)
+    part = WHILE_YOUNG if young else MEANWHILE
     if grown is None or not grown.is_of(views):
-        return MEANWHILE
+        return part
     steps = grown.repeated, grown.repeated + grown.last_steps
-    begin, end = np.interp(steps, (0, planned_steps(views)), MEANWHILE).tolist()
+    begin, end = np.interp(steps, (0, planned_steps(views)), part).tolist()
     return begin, end
 
 

@@ -257,12 +257,16 @@ class Trainer:
     def add(self, gaussians: Mapping[str, Tensor]) -> None:
         """Add Gaussians before the first step.
 
-        Where the sum exceeds `room`, they take the place of the most transparent ones.
+        Where the sum exceeds `room`, they take the place of others, which stay with a probability
+        that rises with their opacity. The most transparent ones are often whole regions.
         """
         room = max(self.room - len(gaussians["means"]), 0)
         present = {name: parameter.detach() for name, parameter in self.gaussians.items()}
         if self.count > room:
-            rows = torch.topk(present["opacities"], room).indices.sort().values
+            # Gumbel's top-k: sampling without replacement.
+            noise = -torch.empty_like(present["opacities"]).exponential_().log()
+            scores = torch.nn.functional.logsigmoid(present["opacities"]) + noise
+            rows = torch.topk(scores, room).indices.sort().values
             present = {name: tensor[rows] for name, tensor in present.items()}
         self.replace({name: torch.cat([old, gaussians[name]]) for name, old in present.items()})
 

@@ -15,7 +15,7 @@ from scipy.spatial.transform import Rotation
 from pipeline.contract import Context, Event, Metric, Points, Splats, Views
 from pipeline.storage.snapshots import Snapshots
 from stages.depth._growing_depth import select_views
-from stages.splat import _frozen, _seeding, _start, cpu
+from stages.splat import _cells, _frozen, _start, cpu
 from stages.splat._cpu import CpuBackend
 from stages.splat._grown import Grown
 from stages.splat._session import Session
@@ -100,10 +100,9 @@ def test_another_place_begins_without_splats() -> None:
 
 
 def test_splats_are_added_only_where_new_images_show_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_seeding, "CELLS", 1 / 32)
+    monkeypatch.setattr(_cells, "CELLS", 1 / 32)
     _, views, splats = splatted.room()
-    xyz, rgb = splats.means, np.uint8(255 * np.clip(0.5 + 0.282 * splats.sh[:, 0], 0, 1))
-    points = Points(xyz=xyz, rgb=rgb, normals=np.zeros_like(xyz), voxel_size=0.02)
+    xyz, points = splats.means, surface_of(splats)
     stage, backend = cpu.Model(cpu.Config(gaussians=100_000, degree=0)), CpuBackend(1)
 
     def added(present: np.ndarray) -> np.ndarray:
@@ -120,6 +119,44 @@ def test_splats_are_added_only_where_new_images_show_more(monkeypatch: pytest.Mo
     assert len(new) > 1000
     assert (new[:, 0] > np.median(xyz[:, 0])).mean() > 0.85
     assert len(added(left | True)) < 0.25 * len(new)
+
+
+def surface_of(splats: Splats) -> Points:
+    rgb = np.uint8(255 * np.clip(0.5 + 0.282 * splats.sh[:, 0], 0, 1))
+    return Points(xyz=splats.means, rgb=rgb, normals=np.zeros_like(splats.means), voxel_size=0.02)
+
+
+def test_stray_sparse_points_do_not_veil_the_images() -> None:
+    """Two views in three have one just in front of them, as early adjustments leave some."""
+    _, views, splats = splatted.room()
+    stage, backend = cpu.Model(cpu.Config(gaussians=6000, degree=0)), CpuBackend(1)
+    ahead = np.delete(views.T_world_camera, np.s_[::3], axis=0)[:, :3] @ [0, 0, 0.3, 1]
+    strays = {"points": np.float32(ahead), "points_rgb": np.zeros(ahead.shape, np.uint8)}
+    strays["points_error_px"] = np.zeros(len(ahead), np.float32)
+
+    def seeded_db(views: Views) -> float:
+        growing = replace(views, growing=True)
+        trainer = _start.start(stage, backend, growing, surface_of(splats), None, time.perf_counter)
+        return trainer.measure(trainer.training_views.trained[::4])[0]
+
+    assert seeded_db(replace(views, **strays)) > seeded_db(views) - 0.2
+    backend.close()
+
+
+def test_new_splats_do_not_take_the_place_of_a_whole_region() -> None:
+    """The left half of the room is slightly more transparent, and half must give way."""
+    _, views, splats = splatted.room()
+    stage, backend = cpu.Model(cpu.Config(degree=0)), CpuBackend(1)
+    trainer = _start.start(stage, backend, views, surface_of(splats), None, time.perf_counter)
+    backend.close()
+    present = trainer.tensors()["value"]
+    middle = present["means"][:, 0].median()
+    present["opacities"] -= 0.1 * (present["means"][:, 0] < middle)
+    half = trainer.count // 2
+    trainer.room = trainer.count
+    trainer.add({name: tensor[:half] for name, tensor in present.items()})
+    assert trainer.count == trainer.room
+    assert 0.4 < (trainer.gaussians["means"][:-half, 0] < middle).float().mean() < 0.55
 
 
 def test_a_room_far_behind_is_frozen_until_its_turn(
@@ -246,6 +283,7 @@ def test_a_state_that_stays_is_trained_once_through_the_schedule(
 ) -> None:
     monkeypatch.setattr(_start, "MOMENT_S", 20)
     monkeypatch.setattr(_start, "STEPS_A_VIEW", 6)
+    monkeypatch.setattr(_start, "WHILE_YOUNG", _start.MEANWHILE)
     stage, events = cpu.Model(cpu.Config(gaussians=6000, largest_px=96)), list[Event]()
     stage.open(Context(threads=1, report=events.append))
     views, ticks = replace(select_views(room(), range(11)), growing=True), itertools.count()
