@@ -144,6 +144,7 @@ def test_films_that_change_their_shape(name: str, begins: int, region: tuple[sli
     assert (reported.losses, len(reported.warnings)) == ([], 1)
 
 
+@pytest.mark.slow
 def test_colors_that_only_the_container_states() -> None:
     first = {name: next(iter(read(FIELD / name).scan())).rgb().astype(int) for name in COLORS}
     for name in COLORS[:2]:

@@ -67,6 +67,7 @@ def assert_same(found: np.ndarray, wanted: np.ndarray) -> None:
 
 @pytest.mark.parametrize("size", [(128, 136), (131, 150), (90, 200)])
 @pytest.mark.parametrize("batch", [1, 3])
+@pytest.mark.slow
 def test_it_equals_the_documented_use(
     network: tuple[str, Any],
     checkpoint: Path,
@@ -99,6 +100,7 @@ def test_it_equals_the_documented_use(
         assert np.array_equal(motion.confidence[t], confidence(there, back))
 
 
+@pytest.mark.slow
 def test_any_number_of_threads_says_the_same(network: tuple[str, Any], checkpoint: Path) -> None:
     name, _ = network
     frames = clip_of(film(4, 136, 160))

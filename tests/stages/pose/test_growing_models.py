@@ -155,6 +155,7 @@ def walked(
     return keyframes_with(shown), film.T_world_camera[some]
 
 
+@pytest.mark.slow
 def test_a_camera_that_walks_ahead_and_turns_has_a_place(rooms: Scene) -> None:
     """From a wrong focal length, the first images lead to a model that no other joins."""
     stations = ((8.6, 0.5, 310), (7.2, 0.1, 270), (5.6, 0.0, 250))

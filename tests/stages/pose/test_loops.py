@@ -69,6 +69,7 @@ def there_and_back(rooms: Scene) -> tuple[Keyframes, np.ndarray]:
 
 
 @pytest.mark.parametrize("width", [304, pytest.param(336, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_drift_is_distributed_around_a_loop(
     there_and_back: tuple[Keyframes, np.ndarray], width: int
 ) -> None:

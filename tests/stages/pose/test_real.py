@@ -41,6 +41,7 @@ def posed(path: Path) -> Views:
 @pytest.mark.parametrize(
     "clip", ["sfm-clips-anysplat/llff_horns.mp4", "sfm-clips-gsplat/viewer_garden_480p.mp4"]
 )
+@pytest.mark.slow
 def test_every_keyframe_is_posed(data: Path, clip: str):
     views = posed(data / clip)
     assert len(views.index) >= 0.95 * views.candidates

@@ -114,6 +114,7 @@ print(*warnings, sep="\\n")
 """
 
 
+@pytest.mark.slow
 def test_where_memory_runs_out_the_growth_ends_and_not_the_training():
     done = subprocess.run(
         [sys.executable, "-c", CRAMPED.format(spare=60_000_000)],
