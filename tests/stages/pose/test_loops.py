@@ -68,7 +68,7 @@ def there_and_back(rooms: Scene) -> tuple[Keyframes, np.ndarray]:
     return walked(rooms, (*there, *back, *again), lambda last: [*range(0, last, 12)])
 
 
-@pytest.mark.parametrize("width", [304, pytest.param(336, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("width", [304, 336])
 @pytest.mark.slow
 def test_drift_is_distributed_around_a_loop(
     there_and_back: tuple[Keyframes, np.ndarray], width: int

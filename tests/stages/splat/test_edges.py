@@ -148,7 +148,6 @@ ODD = {
 
 
 @pytest.mark.parametrize("name", ODD)
-@pytest.mark.slow
 def test_odd_gaussians_are_drawn_as_by_the_dense_twin(name):
     agree(ODD[name](), SIZE)
 

@@ -52,6 +52,16 @@ def carried(splats: Splats, before: Views, after: Views) -> Splats:
     return replace(splats, **{field: g[name] for name, field in PARTS.items()}, sh=sh)
 
 
+def surface_of(splats: Splats) -> Points:
+    """Return the centers of splats as a surface."""
+    rgb = np.uint8(255 * np.clip(0.5 + 0.282 * splats.sh[:, 0], 0, 1))
+    return Points(xyz=splats.means, rgb=rgb, normals=np.zeros_like(splats.means), voxel_size=0.02)
+
+
+def only(splats: Splats, rows: np.ndarray | slice) -> Splats:
+    return replace(splats, **{f: getattr(splats, f)[rows] for f in (*PARTS.values(), "sh")})
+
+
 def seen_from(poses: np.ndarray, *, growing: bool) -> Views:
     views = select_views(splatted.room()[1], range(len(poses)))
     return replace(views, T_world_camera=poses, growing=growing)
@@ -107,8 +117,7 @@ def test_splats_are_added_only_where_new_images_show_more(monkeypatch: pytest.Mo
 
     def added(present: np.ndarray) -> np.ndarray:
         """Return the means of what is added to some of the splats."""
-        parts = {field: getattr(splats, field)[present] for field in (*PARTS.values(), "sh")}
-        before = grown_of(replace(splats, **parts), views, reach=2.5)
+        before = grown_of(only(splats, present), views, reach=2.5)
         growing = replace(views, growing=True)
         trainer = _start.start(stage, backend, growing, points, before, time.perf_counter)
         return trainer.gaussians["means"].detach().numpy()[present.sum() :]
@@ -119,11 +128,6 @@ def test_splats_are_added_only_where_new_images_show_more(monkeypatch: pytest.Mo
     assert len(new) > 1000
     assert (new[:, 0] > np.median(xyz[:, 0])).mean() > 0.85
     assert len(added(left | True)) < 0.25 * len(new)
-
-
-def surface_of(splats: Splats) -> Points:
-    rgb = np.uint8(255 * np.clip(0.5 + 0.282 * splats.sh[:, 0], 0, 1))
-    return Points(xyz=splats.means, rgb=rgb, normals=np.zeros_like(splats.means), voxel_size=0.02)
 
 
 def test_stray_sparse_points_do_not_veil_the_images() -> None:
@@ -250,13 +254,12 @@ def test_training_goes_on_after_the_stream(grown: Any) -> None:
 def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
     """The splats have grown on all but the left of the room, where there is no surface."""
     _, views, splats = splatted.room()
-    present = splats.means[:, 0] > np.percentile(splats.means[:, 0], 15)
-    parts = {field: getattr(splats, field)[present] for field in (*PARTS.values(), "sh")}
-    before = grown_of(replace(splats, **parts), views, reach=2.5)
+    present = only(splats, splats.means[:, 0] > np.percentile(splats.means[:, 0], 15))
+    before = grown_of(present, views, reach=2.5)
     before = replace(before, drawn=dict.fromkeys(np.delete(views.index, np.s_[::8]).tolist(), 1))
-    xyz = parts["means"][::100]
-    rgb = np.zeros(xyz.shape, np.uint8)
-    points = Points(xyz=xyz, rgb=rgb, normals=np.zeros_like(xyz), voxel_size=0.02)
+    points = surface_of(only(present, np.s_[::100]))
+    # Black, so that the grown splats are better than new ones, and are kept.
+    points = replace(points, rgb=np.zeros_like(points.rgb))
     stage, backend = cpu.Model(cpu.Config(gaussians=100_000, degree=0)), CpuBackend(1)
 
     def black_share(views: Views) -> float:
