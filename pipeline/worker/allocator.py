@@ -4,14 +4,16 @@ glibc returns every freed block above 32 MB to the system, and free memory at th
 The next clip then causes page faults that cost up to a third of its optical flow (measured: 43 MB
 of flow and confidence, 5500 page faults, 15 to 40 ms a clip).
 
-What is kept is returned every few seconds. Otherwise a process would hold its highest peak for
-ever, such as the clips that piled up during one pause of the disk.
+Free memory is returned when the process is idle, or when there is much of it. A busy process keeps
+the rest: malloc chooses among free blocks without knowing which are resident, so that returned
+pages are soon touched again, and resident memory would vary by tens of MB over an hour.
 """
 
 from __future__ import annotations
 
 import ctypes
 import functools
+import math
 import os
 import threading
 import time
@@ -24,7 +26,21 @@ M_TRIM_THRESHOLD, M_MMAP_MAX, M_ARENA_MAX = -1, -4, -8
 MOST_KEPT_BYTES = 1 << 30
 """Largest amount of free memory kept at the end of the heap."""
 KEPT_S = 10.0
-"""Longest time for which free memory is kept, s."""
+"""Time between two checks for memory to return, s."""
+SPARE_BYTES = 256 << 20
+"""Free memory that a busy process keeps beyond that time. A camera of 640x360 leaves 110 MB."""
+IDLE_SHARE = 0.01
+"""Share of a core below which a process is idle."""
+
+
+class _Mallinfo(ctypes.Structure):
+    """Result of mallinfo2(3)."""
+
+    _fields_ = (
+        ("before", ctypes.c_size_t * 8),
+        ("fordblks", ctypes.c_size_t),
+        ("keepcost", ctypes.c_size_t),
+    )
 
 
 def keep_freed() -> None:
@@ -48,8 +64,20 @@ def give_back() -> None:
 
 def _give_back_regularly() -> None:
     while True:
+        start_s = time.process_time()
         time.sleep(KEPT_S)
-        give_back()
+        idle = time.process_time() - start_s < IDLE_SHARE * KEPT_S
+        if idle or _free_bytes() > SPARE_BYTES:
+            give_back()
+
+
+def _free_bytes() -> float:
+    """Return the size of the free blocks of the heap; infinite before glibc 2.33."""
+    mallinfo = getattr(_glibc(), "mallinfo2", None)
+    if mallinfo is None:
+        return math.inf
+    mallinfo.restype = _Mallinfo
+    return mallinfo().fordblks
 
 
 @functools.cache

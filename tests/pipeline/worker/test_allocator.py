@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import resource, sys
 import numpy as np
@@ -25,7 +27,7 @@ print(full - held())
 
 
 PEAK = """
-import os, threading, time
+import os, sys, threading, time
 from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.worker import allocator
 
@@ -34,16 +36,25 @@ allocator.KEPT_S = 0.2
 allocator.keep_freed()
 held = lambda: int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 before = held()
-stage = threading.Thread(target=lambda: b"x" * (40 << 20))
+stage = threading.Thread(target=lambda: b"x" * (int(sys.argv[1]) << 20))
 stage.start()
 stage.join()
-time.sleep(1)
-print(held() - before)
+end = time.monotonic() + 1
+while time.monotonic() < end:
+    if sys.argv[2] == "idle":
+        time.sleep(1)
+print(held() - before >> 20)
 """
 
 
-def test_a_peak_in_a_thread_of_a_camera_run_does_not_stay() -> None:
-    assert int(subprocess.check_output([sys.executable, "-c", PEAK])) < 8 << 20
+@pytest.mark.parametrize(
+    ("peak_mb", "then", "kept_mb"), [(40, "idle", 0), (40, "busy", 40), (300, "busy", 0)]
+)
+def test_a_peak_in_a_thread_stays_only_if_it_is_small_and_the_process_busy(
+    peak_mb: int, then: str, kept_mb: int
+) -> None:
+    held_mb = int(subprocess.check_output([sys.executable, "-c", PEAK, str(peak_mb), then]))
+    assert held_mb == pytest.approx(kept_mb, abs=8)
 
 
 def _measured(how: str) -> tuple[int, int]:
