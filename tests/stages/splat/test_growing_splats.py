@@ -281,6 +281,20 @@ def test_splats_that_do_not_fit_the_final_poses_are_replaced(grown: Any) -> None
     assert np.array_equal(splats.means, train(other, points=points, steps=0)[0].means)
 
 
+@pytest.mark.parametrize(("steps_a_view", "halvings"), [(2, 1), (10, 0)])
+def test_only_a_young_place_begins_at_half_resolution(steps_a_view: int, halvings: int) -> None:
+    _, views, splats = splatted.room()
+    earlier = select_views(views, range(len(views.index) - 1))
+    before = grown_of(only(splats, np.s_[::20]), earlier, reach=2.5)
+    before = replace(before, steps=steps_a_view * len(views.index))
+    stage, backend = cpu.Model(cpu.Config(degree=0)), CpuBackend(1)
+    growing = replace(views, growing=True)
+    trainer = _start.start(stage, backend, growing, surface_of(splats), before, time.perf_counter)
+    backend.close()
+    assert trainer.schedule.halvings(trainer.budget.begin) == halvings
+    assert trainer.schedule.halvings(trainer.budget.end) == 0
+
+
 def test_a_state_that_stays_is_trained_once_through_the_schedule(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
