@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +14,7 @@ import numpy.typing as npt
 
 from pipeline.errors import UsageError, did_you_mean
 
-__all__ = ["Labels", "own_labels", "read_lines"]
+__all__ = ["Labels", "own_labels", "read_lines", "repeated"]
 
 LARGEST_BYTES = 4 << 20
 
@@ -73,10 +74,15 @@ def read_lines(path: str, option: str) -> list[str]:
     names = [line for line in lines if line]
     if not names:
         raise UsageError(f"{option}: {path} is empty; give one label a line")
-    twice = next((name for n, name in enumerate(names) if name in set(names[:n])), None)
+    twice = repeated(names)
     if twice is not None:
         raise UsageError(f"{option}: {path} has '{twice}' twice; give each label once")
     return names
+
+
+def repeated(names: Sequence[str]) -> str | None:
+    """Return the first name that occurs more than once; None if there is none."""
+    return next((name for name, count in Counter(names).items() if count > 1), None)
 
 
 def _mapped(path: Path, known: Sequence[str], option: str) -> Labels:

@@ -17,7 +17,7 @@ from pipeline.errors import UsageError
 from pipeline.weights import Known
 from stages._networks.checkpoints import configuration, load, processor
 from stages._networks.video_text import FAMILIES, Family, VideoTextModel
-from stages.recognize._labels import read_lines
+from stages.recognize._labels import read_lines, repeated
 from stages.recognize._stage import Recognizer
 from stages.recognize._windows import WindowOptions
 
@@ -121,7 +121,7 @@ class Model(Recognizer[Config]):
                 "recognize.actions is empty; write what to look for, such as "
                 "recognize.actions='a person cooks, a dog runs', or name a .txt file"
             )
-        twice = next((a for n, a in enumerate(actions) if a in set(actions[:n])), None)
+        twice = repeated(actions)
         if twice is not None:
             raise UsageError(f"recognize.actions names '{twice}' twice; name each once")
         if len(actions) > MOST_ACTIONS:

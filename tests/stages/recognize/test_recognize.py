@@ -2,6 +2,7 @@
 
 import json
 import pickle
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from pipeline.contract import Context, Event, Frames, Loss, Scores, Stage, Warn
 from pipeline.contract.stage import find, options_of
 from pipeline.errors import UsageError
 from stages._networks.batching import Batches
+from stages.recognize._labels import read_lines
 from stages.recognize._windows import crops, windows
 from tests.support.checkpoints import (
     LABELS,
@@ -187,6 +189,14 @@ def test_ten_thousand_labels_are_fine(tmp_path: Path, opened: Opened) -> None:
     assert found.score.shape == (1, 10_000)
     assert found.label[-1] == "mine 9999"
     assert found.score.sum() == pytest.approx(1, abs=1e-3)
+
+
+def test_a_long_file_of_labels_is_read_at_once(tmp_path: Path) -> None:
+    listed = tmp_path / "labels.txt"
+    listed.write_text("\n".join(map(str, range(30_000))))
+    start_s = time.thread_time()
+    assert len(read_lines(str(listed), "recognize.labels")) == 30_000
+    assert time.thread_time() - start_s < 1
 
 
 @pytest.mark.parametrize(
