@@ -95,6 +95,7 @@ def test_the_same_seed_gives_the_same_files_and_config_repeats_the_run(
         assert (tmp_path / "a" / name).read_bytes() == (tmp_path / "b" / name).read_bytes()
 
 
+@pytest.mark.slow
 def test_resume_does_only_what_an_option_outdates(
     here: Reel3d, short_film: Path, out: Path
 ) -> None:
@@ -182,6 +183,7 @@ def test_resume_makes_a_damaged_artifact_again(here: Reel3d, short_film: Path, o
     assert (out / "events.jsonl").read_bytes() == whole
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_is_finished_by_resume(
     here: Reel3d, short_film: Path, finished_run: Path, tmp_path: Path
 ) -> None:
@@ -230,6 +232,7 @@ def _children_of(pid: int) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_a_crash_in_a_stage_is_data_and_the_rest_goes_on(
     here: Reel3d, short_film: Path, tmp_path: Path
 ) -> None:
@@ -246,6 +249,7 @@ def test_a_crash_in_a_stage_is_data_and_the_rest_goes_on(
     assert (tmp_path / "out" / "flow.mp4").is_file()
 
 
+@pytest.mark.slow
 def test_a_stage_that_hangs_is_ended_at_its_deadline(
     here: Reel3d, short_film: Path, tmp_path: Path
 ) -> None:
@@ -254,6 +258,7 @@ def test_a_stage_that_hangs_is_ended_at_its_deadline(
     assert "flow/hang gave no sign of life for 1 s and was ended" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_poison_clip_costs_itself_only(here: Reel3d, short_film: Path, tmp_path: Path) -> None:
     words = (*QUICK, "sample.clip_frames=8", "flow.model=poison")
     done = here("run", short_film, "--out", "out", *words, models=MISBEHAVING)
@@ -266,6 +271,7 @@ def test_a_poison_clip_costs_itself_only(here: Reel3d, short_film: Path, tmp_pat
     assert (tmp_path / "out" / "events.jsonl").stat().st_size > 0
 
 
+@pytest.mark.slow
 def test_a_full_disk_stops_the_run_with_one_line(short_film: Path, tmp_path: Path) -> None:
     """A file size limit stands in for the full disk: both fail in the middle of a write."""
 
@@ -353,6 +359,7 @@ def test_two_runs_do_not_share_a_folder(here: Reel3d, short_film: Path, out: Pat
     assert "another reel3d is working on" in done.stderr
 
 
+@pytest.mark.slow
 def test_several_sources_get_a_folder_each_and_one_bad_one_costs_itself(
     here: Reel3d, short_film: Path, tmp_path: Path
 ) -> None:
@@ -364,6 +371,7 @@ def test_several_sources_get_a_folder_each_and_one_bad_one_costs_itself(
     assert not (tmp_path / "all" / "bad").exists()
 
 
+@pytest.mark.slow
 def test_awkward_names_are_read_and_cleaned(
     reel3d: Reel3d, short_film: Path, tmp_path: Path
 ) -> None:

@@ -46,6 +46,7 @@ def test_a_body_is_seen_where_it_is_and_does_not_rest():
     assert np.array_equal(shown.images[2], room.images[2])
 
 
+@pytest.mark.slow
 def test_the_walk_goes_through_every_room_and_begins_again(corridor):
     centers = corridor.T_world_camera[:, :3, 3]
     assert corridor.scene.solids.clearance_m(centers).min() > 0.4
@@ -60,6 +61,7 @@ def test_the_walk_goes_through_every_room_and_begins_again(corridor):
     assert len(corridor) / 30 - 7 < seconds.max()
 
 
+@pytest.mark.slow
 def test_doorways_are_open_and_walls_are_closed(corridor):
     solids = corridor.scene.solids
     door = np.array([[LENGTH_M, -DOOR_M[1] / 2, 0.0]])
@@ -68,6 +70,7 @@ def test_doorways_are_open_and_walls_are_closed(corridor):
     assert (solids.clearance_m(wall) < 0).all()
 
 
+@pytest.mark.slow
 def test_the_rooms_have_furniture_of_their_own(corridor):
     one = paint(13, texel_m(WIDTH)).texels
     assert 3 < len(corridor.scene.atlas.texels) / len(one) < 5

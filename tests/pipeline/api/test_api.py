@@ -279,6 +279,7 @@ def test_why_a_part_is_missing(place: pipeline.Run) -> None:
         _ = place.mesh
 
 
+@pytest.mark.slow
 def test_view_writes_a_picture(
     place: pipeline.Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

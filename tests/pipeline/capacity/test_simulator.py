@@ -234,6 +234,7 @@ def sizing(
     return ClusterSearch(question, lambda text: None)
 
 
+@pytest.mark.slow
 def test_the_machines_for_cameras_are_those_that_their_work_takes() -> None:
     plan = sizing(costs(sample_s=0.1, flow_s=0.3, action_s=0.1), 20, None, None)
     answer = plan.answer(site(cpus=4), given=False)
@@ -247,6 +248,7 @@ def test_the_machines_for_cameras_are_those_that_their_work_takes() -> None:
     assert plan.on(least).outcome.keeps_up
 
 
+@pytest.mark.slow
 def test_machines_that_are_too_few_are_told_with_what_they_can_do() -> None:
     plan = sizing(costs(sample_s=0.1, flow_s=0.3, action_s=0.1), 16, None, None)
     answer = plan.answer(site(cpus=4), given=True)
@@ -268,6 +270,7 @@ def test_more_streams_than_one_driver_leads_are_several_runs() -> None:
     assert tried.outcome.driver == pytest.approx(0.72, abs=0.05)
 
 
+@pytest.mark.slow
 def test_the_time_of_many_files_is_told_from_a_part_of_them() -> None:
     made = costs(sample_s=0.1, flow_s=0.3, action_s=0.1)
     tried = sizing(made, 300, 600.0, None).on(site(cpus=4))
@@ -311,6 +314,7 @@ def test_a_wrong_file_of_costs_is_one_line(tmp_path: Path, content: str, told: s
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.slow
 def test_the_costs_of_a_real_film_are_those_of_its_calls(tmp_path: Path) -> None:
     config = load(preset="understand", overrides=WORDS, uri="film.mp4")
     trials = []
@@ -348,6 +352,7 @@ def plan(file: Path, *words: str) -> list[str]:
     return [*requested, "--costs", str(file), *words]
 
 
+@pytest.mark.slow
 def test_the_plan_is_a_table_that_answers_the_question(
     file: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -363,6 +368,7 @@ def test_the_plan_is_a_table_that_answers_the_question(
     assert all(len(line) <= 100 for line in shown.splitlines()[3:])
 
 
+@pytest.mark.slow
 def test_the_plan_as_json_holds_the_same(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
     words = ("--streams", "8", "--seconds", "60", "--within", "0.02", "--cpus", "8", "--json")
     assert main(plan(file, *words)) == 0

@@ -36,6 +36,7 @@ def is_gone(address: str) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_a_run_that_has_not_begun_is_followed_and_late_viewers_see_all(tmp_path: Path) -> None:
     folder = tmp_path / "run"
     with live_view(folder) as address:
@@ -70,6 +71,7 @@ def test_a_run_that_is_not_finished_shows_its_present_state(
     assert "no display to open a window on: add --screenshot FILE.png" in said
 
 
+@pytest.mark.slow
 def test_the_page_ends_with_a_run_that_is_killed(tmp_path: Path) -> None:
     code = (
         "import os, pathlib; from pipeline.cli.live_view import live_view\n"
@@ -84,6 +86,7 @@ def test_the_page_ends_with_a_run_that_is_killed(tmp_path: Path) -> None:
     assert is_gone(done.stdout.strip())
 
 
+@pytest.mark.slow
 def test_watch_names_the_address_before_the_camera_answers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -170,6 +170,7 @@ def test_a_camera_is_searched_while_it_runs(
     assert (code, stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_one_signal_ends_the_camera_and_the_run_is_finished(film: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     words = ("run", "--out", str(out), *UNDERSTAND, "report.model=none")
@@ -211,6 +212,7 @@ def test_a_signal_before_the_first_picture_leaves_nothing(film: Path, tmp_path: 
     assert list((tmp_path / "runs").iterdir()) == []
 
 
+@pytest.mark.slow
 def test_the_second_signal_aborts(film: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     with (
@@ -385,6 +387,7 @@ def test_a_sampler_that_must_know_all_frames_is_refused(
     assert not out.exists()
 
 
+@pytest.mark.slow
 def test_events_do_not_wait_for_the_masks_of_their_clip(
     here: Callable[..., Any], film: Path, tmp_path: Path
 ) -> None:

@@ -97,6 +97,7 @@ def test_counts_are_counted_once(found: Found):
     assert ("reel3d_failures_total", "pose/colmap") not in found
 
 
+@pytest.mark.slow
 def test_levels_are_those_of_the_last_time(found: Found):
     assert found["reel3d_backlog", "flow/dis"] == 0
     assert found["reel3d_busy_ratio", "flow/dis"] == 0.5
@@ -109,6 +110,7 @@ def test_levels_are_those_of_the_last_time(found: Found):
     assert found["reel3d_time_left_seconds",] == 12.5
 
 
+@pytest.mark.slow
 def test_calls_fall_into_buckets_by_their_time(found: Found):
     def at_most(le: str) -> float:
         return found["reel3d_stage_seconds_bucket", "flow/dis", le]
@@ -117,6 +119,7 @@ def test_calls_fall_into_buckets_by_their_time(found: Found):
     assert found["reel3d_stage_seconds_count", "flow/dis"] == 5
 
 
+@pytest.mark.slow
 def test_streams_are_masked_and_bounded(found: Found):
     labels = {key[2] for key in found if key[0] == "reel3d_clips_total"}
     assert len(labels) == metrics.MOST_STREAMS + 1
@@ -124,6 +127,7 @@ def test_streams_are_masked_and_bounded(found: Found):
     assert found["reel3d_dropped_frames_total", "rtsp://***@gate/1"] == 8
 
 
+@pytest.mark.slow
 def test_the_table_lists_what_there_is(found: Found):
     named = {name for name in re.findall(r"^reel3d_\w+", metrics.__doc__ or "", re.M)}
     assert named == {*metrics.COUNTERS, *metrics.GAUGES, metrics.HISTOGRAM}

@@ -227,6 +227,7 @@ def test_every_worker_dies_once_while_a_camera_runs(
     assert len(set(lines)) == len(lines) >= 2
 
 
+@pytest.mark.slow
 def test_python_runs_on_the_cluster_and_hears_of_it(
     cluster: Cluster, short_film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -301,6 +302,7 @@ def test_workers_die_and_nothing_else_happens(cluster: Cluster, tmp_path: Path) 
     assert views["Views.images"] == keyframes["Keyframes.images"]
 
 
+@pytest.mark.slow
 def test_a_film_larger_than_the_object_store(cluster: Cluster, tmp_path: Path) -> None:
     source = film(tmp_path, frames=121, size=(320, 180))
     words = ("run.budget_mb=24", "keyframe.model=none", "sample.clip_frames=5")
@@ -431,6 +433,7 @@ def test_ray_itself_ends_under_a_run(tmp_path: Path) -> None:
         assert main([*words, "--resume", "--quiet"]) == 0
 
 
+@pytest.mark.slow
 def test_the_next_run_takes_the_processes_that_rest(cluster: Cluster, tmp_path: Path) -> None:
     import ray
 
@@ -501,6 +504,7 @@ print("went on")
 """
 
 
+@pytest.mark.slow
 def test_a_signal_to_end_is_not_rays() -> None:
     """Ray catches SIGTERM and ends the process: a camera would be lost, daemons would stay."""
     words = [sys.executable, "-c", ASKED]

@@ -216,6 +216,7 @@ def test_a_running_job_is_canceled(command: Command, tmp_path: Path) -> None:
     assert command("logs", job, "--follow")[0] == 130
 
 
+@pytest.mark.slow
 def test_the_cluster_must_have_the_same_reel3d(
     command: Command, short_film: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +227,7 @@ def test_the_cluster_must_have_the_same_reel3d(
     assert "the cluster is not fit for this job: the job was submitted by reel3d 9.9" in last
 
 
+@pytest.mark.slow
 def test_jobs_of_others_are_left_alone(command: Command, head: Head) -> None:
     server = job_server.connect(head.address)
     other = server.submit(entrypoint="true", submission_id="theirs")
@@ -247,6 +249,7 @@ def test_unknown_jobs(command: Command, job: str, words: str) -> None:
         assert len(err.splitlines()) == 1
 
 
+@pytest.mark.slow
 def test_tokens(head: Head, tmp_path: Path, capfd: Say, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "token"
 

@@ -13,6 +13,7 @@ from pipeline.telemetry import SilentListener
 from tests.support.on_ray import SCRIPTED, misbehaving
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("passes", [3, 10**9])
 def test_splats_get_a_state_again_until_a_newer_one_waits(
     passes: int, short_film: Path, tmp_path: Path
@@ -30,6 +31,7 @@ def test_splats_get_a_state_again_until_a_newer_one_waits(
     assert most == 3 if passes == 3 else most > 3
 
 
+@pytest.mark.slow
 def test_the_finished_place_does_not_wait_for_starved_splats(
     short_film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -58,6 +58,7 @@ def watch(short_film: Path, tmp_path: Path) -> Callable[..., dict[str, Any]]:
     return watched
 
 
+@pytest.mark.slow
 def test_a_camera_is_read_on_and_every_frame_accounted_for(
     watch: Callable[..., dict[str, Any]], tmp_path: Path
 ) -> None:

@@ -361,6 +361,7 @@ def test_a_state_of_a_place_that_cannot_be_processed_ends_nothing_else(
     assert (made["exit"], made["stages"]["pose/growing"][3]) == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dies", [0.0, 0.1])
 def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, local: Any) -> None:
     source = film(tmp_path, frames=201, camera=True)
@@ -446,6 +447,7 @@ def words_of(draw: random.Random) -> tuple[str, ...]:
     return tuple(word for words in sorted(chosen) for word in words.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(SEEDS * 4), 219])
 def test_any_job_equals_the_local_runner(seed: int, tmp_path: Path, local: Any) -> None:
     """Films, options, budgets, faults, abandoned drivers and changed options, all by chance."""

@@ -316,6 +316,7 @@ def test_the_command(
     assert searched.off_m(THINGS.index(("green", "ball")), found) < 0.1
 
 
+@pytest.mark.slow
 def test_a_moment_of_a_run_without_poses_can_be_searched_for(
     searched: Searched, tmp_path: Path
 ) -> None:

@@ -139,6 +139,7 @@ def test_a_file_that_is_no_video_fails_with_the_reason(served: Served) -> None:
     assert str(served.folder) not in failed["error"]
 
 
+@pytest.mark.slow
 def test_who_has_no_token_gets_nothing(served: Served) -> None:
     with httpx.Client(base_url=served.address) as stranger:
         assert stranger.get("/health").json() == {"status": "ok"}
@@ -200,6 +201,7 @@ def test_uploads_that_are_refused(served: Served) -> None:
     assert list((served.folder / ".reel3d-server" / "uploads").glob("*")) == uploads
 
 
+@pytest.mark.slow
 def test_many_at_once(served: Served) -> None:
     """200 requests in parallel and 20 uploads: every one is answered, and nothing is lost."""
     before = len(served.client.get("/api/jobs").json())

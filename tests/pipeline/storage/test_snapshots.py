@@ -305,6 +305,7 @@ def test_the_film_covers_every_stage_that_folds() -> None:
         assert not {Frames, Motion, Actions} & set(ports(find("export", model)).reads)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "model", "variant"),
     [(s, m, v) for s, m in FOLDING for v in range(len(OPTIONS.get(f"{s}/{m}", "1")))],

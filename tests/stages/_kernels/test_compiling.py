@@ -89,6 +89,7 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Package
     sys.modules.pop("kernels", None)
 
 
+@pytest.mark.slow
 def test_a_package_keeps_its_machine_code_for_other_processes(package: Package) -> None:
     assert said(package.start()) == "0 1"
     assert len(package.entries) == 2

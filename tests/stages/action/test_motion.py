@@ -51,6 +51,7 @@ def watched(truth: Truth, **options: str) -> Actions:
     return actions_of(opened("action", "motion"), stream())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_every_segment_of_a_tour_is_named_from_exact_flow(seed: int) -> None:
     truth, pairs = toured(seed)
@@ -59,6 +60,7 @@ def test_every_segment_of_a_tour_is_named_from_exact_flow(seed: int) -> None:
     assert min(overlap for _, _, overlap in answer) > 0.6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_every_other_motion_is_named_from_exact_flow(seed: int) -> None:
     labels = ("zoom-in", "pan-right", "tilt-up", "zoom-out", "roll-cw", "handheld", "tilt-down")
@@ -87,6 +89,7 @@ def test_an_object_before_a_turning_camera_is_found() -> None:
     assert min(overlap for _, _, overlap in answer) > 0.6
 
 
+@pytest.mark.slow
 def test_how_a_stream_is_cut_changes_nothing() -> None:
     truth, pairs = toured(0)
     whole = actions_of(opened("action", "motion"), parcels(pairs, truth.pts_ns, length=500))
@@ -98,6 +101,7 @@ def test_how_a_stream_is_cut_changes_nothing() -> None:
         assert said.score.tolist() == whole.score.tolist()
 
 
+@pytest.mark.slow
 def test_events_of_a_live_camera_wait_for_few_later_pictures() -> None:
     """At 10 pictures a second, four must show that a motion has ended: the least that is one."""
     choices = load(preset="live", uri="rtsp://camera").choices
@@ -135,6 +139,7 @@ def test_camera_segments_tile_the_shot(lag_s: float) -> None:
         assert before[2] - before[1] >= 0.4 - 1e-9
 
 
+@pytest.mark.slow
 def test_uneven_sampling_names_the_same() -> None:
     truth = tour(0, width=320, height=180, fps=20)
     rng = np.random.default_rng(3)

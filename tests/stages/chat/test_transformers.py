@@ -57,6 +57,7 @@ def documented(checkpoint: Path, prompt: Prompt) -> str:
     return all_of_it.removeprefix(asked).strip()
 
 
+@pytest.mark.slow
 def test_answers_equal_the_documented_usage(checkpoint: Path) -> None:
     answers = set()
     for seeds in ((), (1,), (2,), (1, 2), (2, 1)):

@@ -226,6 +226,7 @@ def test_a_phone_may_be_turned_while_it_films(tmp_path: Path) -> None:
     assert reported.warnings[0].startswith("its pictures change from 160x96 to 96x160 at 0.67 s")
 
 
+@pytest.mark.slow
 def test_a_slow_chain_costs_the_oldest_and_each_is_counted(server: Loopback) -> None:
     reported = Reported()
     reader = connect(server.url(), reported, for_s=3, buffer_frames=5)
@@ -278,6 +279,7 @@ def test_a_clock_that_is_set_while_it_sends(film: Path, by_s: int) -> None:
     assert steps.max() < 0.5e9
 
 
+@pytest.mark.slow
 def test_half_a_picture_costs_those_that_build_on_it(tmp_path: Path) -> None:
     images = (numbered(n, 640, 384) for n in range(60))
     film = write_video(tmp_path / "large.mp4", images, options={"g": "15", "bf": "0"})
@@ -286,6 +288,7 @@ def test_half_a_picture_costs_those_that_build_on_it(tmp_path: Path) -> None:
     assert [number for _, _, number in got][:20] == [*range(15), *range(30, 35)]
 
 
+@pytest.mark.slow
 def test_a_slow_camera_is_not_taken_for_a_silent_one(tmp_path: Path) -> None:
     reported = Reported()
     film = write_video(
@@ -319,6 +322,7 @@ def test_damage_costs_pictures_up_to_the_next_keyframe_only(tmp_path: Path) -> N
 # What goes wrong
 
 
+@pytest.mark.slow
 def test_a_stall_and_a_closed_connection_begin_a_new_segment(film: Path) -> None:
     for fault, why in (
         ({"stall_after": 20}, "it sent nothing for 0.6 s"),
@@ -358,6 +362,7 @@ def test_frames_flow_again_after_the_server_was_killed(film: Path) -> None:
     assert len(reported.warnings) == 4
 
 
+@pytest.mark.slow
 def test_another_size_after_a_reconnect_is_scaled_to_the_first(film: Path, tmp_path: Path) -> None:
     larger = (numbered(n, 320, 192) for n in range(60))
     other = write_video(tmp_path / "larger.mp4", larger, options={"g": "15"})
@@ -392,6 +397,7 @@ def test_every_connection_may_have_another_codec(film: Path, tmp_path: Path) -> 
         reader.close()
 
 
+@pytest.mark.slow
 def test_a_camera_without_power_is_back_soon_after_it_returns(film: Path) -> None:
     """Nothing refuses the attempts to connect: they must not be left to the system's patience."""
     with Loopback(film, loop=True) as server:
@@ -435,6 +441,7 @@ def test_it_can_give_up(film: Path) -> None:
     assert "the stream ends there" in reported.warnings[-1]
 
 
+@pytest.mark.slow
 def test_a_connection_that_hangs_for_ever_is_left_behind(
     film: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -471,6 +478,7 @@ def message(url: str, **options: Any) -> str:
     return text
 
 
+@pytest.mark.slow
 def test_why_the_first_connection_fails(film: Path) -> None:
     assert "nothing listens there" in message("rtsp://u:hunter2@127.0.0.1:1/live")
     assert "its name is not known" in message("rtsp://u:hunter2@no.such.invalid/live")
@@ -537,6 +545,7 @@ def test_a_camera_that_never_sends_a_keyframe(
     assert "it sends, but nothing that decodes to a picture" in text
 
 
+@pytest.mark.slow
 def test_decoding_that_is_too_slow_skips_to_what_is_new(
     server: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -40,6 +40,7 @@ def table() -> list[tuple[str, str]]:
 ROWS = table()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "facts"), ROWS, ids=[name for name, _ in ROWS])
 def test_as_the_table_says(name: str, facts: str, capfd: pytest.CaptureFixture[str]) -> None:
     if "does not open" in facts or "no video stream" in facts or ".mp3" in name:

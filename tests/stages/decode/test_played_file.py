@@ -64,6 +64,7 @@ def test_a_pause_of_the_recorder_is_not_waited_for(tmp_path: Path) -> None:
     assert "its clock jumps" in reported.warnings[0]
 
 
+@pytest.mark.slow
 def test_decoding_that_is_too_slow_costs_frames_and_not_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

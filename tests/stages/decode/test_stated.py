@@ -108,6 +108,7 @@ def test_colors_that_only_the_container_states(name: str, tmp_path: Path) -> Non
     assert np.abs(image[16, 8::16].astype(int) - PATCHES).max() <= 4
 
 
+@pytest.mark.slow
 def test_wide_colors_are_mapped(tmp_path: Path) -> None:
     frame = frame_of(PATCHES, "bt2020", False, 10)
     tags = {"colorspace": 9, "color_range": 1, "color_trc": 14, "color_primaries": 9}

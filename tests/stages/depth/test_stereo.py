@@ -94,6 +94,7 @@ def off_px(views: Views, found: np.ndarray, disparity: np.ndarray) -> np.ndarray
     return np.abs(focal * BASELINE_M / found - disparity)
 
 
+@pytest.mark.slow
 def test_it_is_right_where_both_cameras_see(
     views: Views, depth: np.ndarray, disparity: np.ndarray, seen: np.ndarray
 ) -> None:
@@ -114,6 +115,7 @@ def test_it_is_right_where_both_cameras_see(
     assert warnings == []
 
 
+@pytest.mark.slow
 def test_the_range_follows_what_is_near(views: Views, disparity: np.ndarray) -> None:
     _, figures, _ = made(views)
     nearest = disparity.max()
@@ -143,6 +145,7 @@ def test_of_an_arbitrary_scale_it_follows_the_points(views: Views, factor: float
     assert np.allclose(found[both], factor * wanted[both], rtol=0.012)
 
 
+@pytest.mark.slow
 def test_a_wrong_baseline_is_told_and_an_option_overrules(views: Views) -> None:
     _, figures, (warning,) = made(views, baseline_m=2 * BASELINE_M)
     assert figures["alignment_residual_share"] == pytest.approx(1, abs=0.05)
@@ -152,6 +155,7 @@ def test_a_wrong_baseline_is_told_and_an_option_overrules(views: Views) -> None:
     assert warnings == []
 
 
+@pytest.mark.slow
 def test_views_may_be_reduced_and_far_depth_left_out(
     views: Views, depth: np.ndarray, seen: np.ndarray
 ) -> None:
@@ -216,6 +220,7 @@ def test_flow_between_the_views_is_depth(
     assert figures["alignment_residual_share"] < 0.03
 
 
+@pytest.mark.slow
 def test_raft_is_flow_raft_on_the_pair(views: Views, random_raft: Path) -> None:
     options = {"weights": str(random_raft), "size": "small", "iterations": 2}
     stage = Model(Config(method="raft", **options, working_side=640))
@@ -300,6 +305,7 @@ def test_tiny_and_wide_pictures(views: Views) -> None:
     assert np.isfinite(made(strip)[0]).mean() > 0.6
 
 
+@pytest.mark.slow
 def test_the_command_from_the_folder_to_the_cloud(
     here: Callable[..., Any], truth: Truth, tmp_path: Path
 ) -> None:

@@ -88,6 +88,7 @@ def assert_same(found: np.ndarray, wanted: np.ndarray) -> None:
     assert np.abs(found - wanted).max() <= SAME * max(1.0, np.abs(wanted).max())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [1, 2])
 @pytest.mark.parametrize("name", list(FAMILIES))
 def test_it_equals_the_documented_use(checkpoints: Path, name: str, batch: int) -> None:

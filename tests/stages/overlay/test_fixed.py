@@ -44,6 +44,7 @@ def masked(images: np.ndarray) -> np.ndarray:
 TRUCK, DOLLY = ("truck-right", 1), ("dolly-in", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("move", "draws"),
     [
@@ -161,6 +162,7 @@ def keyframes_of(path: Path) -> Keyframes:
     return keyframe.finish()
 
 
+@pytest.mark.slow
 @pytest.mark.data
 @pytest.mark.parametrize(
     ("name", "share"), [("overlay", 0.08), ("letterbox", 0.29), ("bonnet", 0.19)]

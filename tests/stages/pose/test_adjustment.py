@@ -107,6 +107,7 @@ def _error(flow: np.ndarray, a: np.ndarray, b: np.ndarray) -> np.ndarray:
     return np.linalg.norm(a + cv2.remap(flow, x, y, cv2.INTER_LINEAR)[0] - b, axis=1)
 
 
+@pytest.mark.slow
 def test_poses_are_more_exact_than_keypoints_allow(film: Truth, keyframes: Keyframes) -> None:
     views, _ = pose(keyframes)
     assert len(views.index) == VIEWS
@@ -124,12 +125,14 @@ def test_a_straight_way_hardly_determines_the_focal_length(film: Truth) -> None:
     assert deviations[1] > 2 * deviations[0]
 
 
+@pytest.mark.slow
 def test_a_wrong_given_focal_length_is_refined(film: Truth) -> None:
     views, _ = pose(with_focal(film, 1.1))
     assert views.intrinsics[0, 0, 0] == pytest.approx(film.K[0, 0, 0], rel=0.01)
     assert trajectory_error(views.T_world_camera, film.T_world_camera).percent < 0.05
 
 
+@pytest.mark.slow
 def test_given_intrinsics_can_be_kept(film: Truth) -> None:
     what = with_focal(film, 1.1)
     views, _ = pose(what, refine_intrinsics=False)

@@ -164,6 +164,7 @@ def test_poses_in_another_unit_than_the_depth_are_named(turning):
     assert not [event for event in events if isinstance(event, Loss)]
 
 
+@pytest.mark.slow
 def test_a_building_that_is_symmetric_is_not_folded():
     """The camera walks from one half into the other, which is its mirror image."""
     way = compose(
@@ -176,6 +177,7 @@ def test_a_building_that_is_symmetric_is_not_folded():
     assert not [event for event in events if isinstance(event, Loss)]
 
 
+@pytest.mark.slow
 def test_a_hall_of_equal_rooms_is_not_folded():
     """Its furniture repeats every 3.8 m: COLMAP takes places that look alike for one."""
     way = compose(

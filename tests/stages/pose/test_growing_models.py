@@ -172,6 +172,7 @@ def test_a_camera_that_walks_ahead_and_turns_has_a_place(rooms: Scene) -> None:
         assert trajectory_error(views.T_world_camera, truth[:count]).percent < 0.5
 
 
+@pytest.mark.slow
 def test_a_place_goes_on_behind_a_door(rooms: Scene) -> None:
     """With few keyframes, too little of the next room is known to find the camera there at once."""
     stations = (

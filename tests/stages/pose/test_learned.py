@@ -541,6 +541,7 @@ def test_the_addresses_are_kornias_own() -> None:
     assert asked == [(file.url, file.file) for file in GLUES.values()]
 
 
+@pytest.mark.slow
 def test_a_place_grows_from_learned_features(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Random networks recognize nothing: SIFT's descriptors, in 96 values, replace their output."""
     film = arc(1, views=12, sweep_rad=0.8, width=320, height=180)

@@ -118,6 +118,7 @@ def test_equal_rooms_of_a_file_are_no_loop(equal_rooms: tuple[Keyframes, np.ndar
     assert ["look the same" in one.text for one in events if isinstance(one, Warn)] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refine", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_equal_rooms_in_a_row_are_no_loop(
     equal_rooms: tuple[Keyframes, np.ndarray], refine: bool
@@ -134,6 +135,7 @@ def test_equal_rooms_in_a_row_are_no_loop(
     assert ["look the same" in one.text for one in events if isinstance(one, Warn)] == [True]
 
 
+@pytest.mark.slow
 def test_keyframes_are_added_while_all_are_adjusted(
     film: Truth, monkeypatch: pytest.MonkeyPatch
 ) -> None:

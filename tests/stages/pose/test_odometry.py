@@ -71,6 +71,7 @@ def test_a_place_grows_in_one_world(film: Truth, keyframes: Keyframes) -> None:
     assert error_percent(refined, film) < 0.05
 
 
+@pytest.mark.slow
 def test_other_keyframes_begin_a_new_place(film: Truth, keyframes: Keyframes) -> None:
     model = opened()
     assert model.process(so_far(keyframes, 10)) is not None

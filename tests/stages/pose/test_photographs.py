@@ -15,6 +15,7 @@ from tests.support.media import read, sample
 from tests.support.scenes import Segment, film, trajectory_error
 
 
+@pytest.mark.slow
 def test_landscape_portrait_and_a_stranger(tmp_path: Path) -> None:
     segments = [Segment("truck-right", 1.5), Segment("pan-left", 0.8), Segment("dolly-in", 1.2)]
     truth = film(segments, 0, width=400, height=240)

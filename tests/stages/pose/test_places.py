@@ -147,6 +147,7 @@ def test_only_places_that_match_are_joined() -> None:
     assert (4, 12) not in tried
 
 
+@pytest.mark.slow
 def test_two_rendered_rooms_are_two_places() -> None:
     films = [alone("truck-right", seed=seed) for seed in (1, 2)]
     rows = [np.arange(0, len(films[0]), 5), np.arange(0, len(films[1]), 8)]
@@ -169,6 +170,7 @@ def pose(shots: list[np.ndarray], **options: int) -> tuple[tuple[Views, ...], li
     return made if isinstance(made, tuple) else (made,), events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("thing", HALF_M)
 def test_two_rooms_that_hold_the_same_thing_are_two_places(thing: str) -> None:
     """All matches between the rooms lie on the thing, and fit one model of both."""
@@ -180,6 +182,7 @@ def test_two_rooms_that_hold_the_same_thing_are_two_places(thing: str) -> None:
     assert not [event for event in events if isinstance(event, Loss)]
 
 
+@pytest.mark.slow
 def test_two_parts_of_one_room_are_one_place(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mapper cannot connect them; together they are as exact as a film without a gap."""
     apart: list[int] = []

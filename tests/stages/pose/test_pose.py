@@ -107,6 +107,7 @@ def test_colors_are_those_of_the_pixels(posed):
     assert np.median(np.abs(pixel - color)) < 12
 
 
+@pytest.mark.slow
 def test_the_same_again_is_the_same_with_any_number_of_threads(film, posed):
     views, _ = pose(keyframes_of(film, 5), threads=4)
     for name in ("T_world_camera", "intrinsics", "points", "observed_xy"):
@@ -119,6 +120,7 @@ def test_given_intrinsics_are_kept(film):
     np.testing.assert_allclose(views.intrinsics, what.intrinsics[: len(views.index)])
 
 
+@pytest.mark.slow
 def test_a_dolly_is_not_taken_for_a_zoom():
     film = alone("dolly-out", seed=1, jitter=1.0)
     views, _ = pose(keyframes_of(film, 6))
@@ -171,6 +173,7 @@ def blurred() -> np.ndarray:
     return np.repeat(smooth[..., None], 3, axis=-1).astype(np.uint8)
 
 
+@pytest.mark.slow
 def test_strangers_have_too_little_overlap():
     rng = np.random.default_rng(0)
     coarse = rng.integers(0, 255, (5, 45, 80, 3), np.uint8)

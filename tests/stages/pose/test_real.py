@@ -63,6 +63,7 @@ def test_a_drive_with_known_intrinsics(data: Path):
     assert np.sqrt(np.mean(np.sum(off**2, axis=1))) < 0.03
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("clip", "why"),
     [
@@ -78,6 +79,7 @@ def test_what_cannot_be_posed_says_why(data: Path, clip: str, why: str):
     assert str(failure.value).startswith(why)
 
 
+@pytest.mark.slow
 def test_a_film_of_two_rooms(data: Path):
     keyframes = keyframes_of(data / "field/two_places.mp4", max_side=320)
     places = opened("pose", "colmap", features=800).process(keyframes)

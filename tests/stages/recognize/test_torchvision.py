@@ -34,6 +34,7 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> Any:
     return network, path
 
 
+@pytest.mark.slow
 def test_scores_equal_the_documented_usage(saved: Any) -> None:
     network, path = saved
     base = texture(90, 160, seed=3)

@@ -330,6 +330,7 @@ def long_run(folder: Path, events: int, shots: int) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_a_long_film_has_a_report_of_the_same_size(tmp_path):
     short = long_run(tmp_path / "short", 250, 100)
     long = long_run(tmp_path / "long", 5000, 1200)

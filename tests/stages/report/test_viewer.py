@@ -296,6 +296,7 @@ def test_a_moment_of_the_timeline_and_a_camera_show_their_view(tab: Tab) -> None
     assert tab.run("document.getElementById('photo').hidden")
 
 
+@pytest.mark.slow
 @pytest.mark.browser
 def test_the_saved_path_is_that_of_the_chosen_views(
     tab: Tab, chromium: Chromium, page: Path, tmp_path: Path
@@ -317,6 +318,7 @@ def test_the_saved_path_is_that_of_the_chosen_views(
     assert tab.run("document.getElementById('view-save').hidden"), "the next path is a new one"
 
 
+@pytest.mark.slow
 @pytest.mark.browser
 @pytest.mark.parametrize("dark", [False, True])
 def test_everybody_can_use_it(chromium: Chromium, page: Path, dark: bool) -> None:
@@ -333,6 +335,7 @@ def test_everybody_can_use_it(chromium: Chromium, page: Path, dark: bool) -> Non
     tab.close()
 
 
+@pytest.mark.slow
 @pytest.mark.browser
 def test_a_still_picture_remains_without_script_or_webgl(page: Path) -> None:
     with Chromium("--disable-3d-apis") as browser:
@@ -345,6 +348,7 @@ def test_a_still_picture_remains_without_script_or_webgl(page: Path) -> None:
             tab.close()
 
 
+@pytest.mark.slow
 @pytest.mark.browser
 def test_the_still_picture_returns_when_the_graphics_card_is_lost(tab: Tab) -> None:
     bare(tab)
@@ -358,6 +362,7 @@ def test_the_still_picture_returns_when_the_graphics_card_is_lost(tab: Tab) -> N
     assert difference(tab.picture("canvas"), before) < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.browser
 def test_a_single_splat_is_a_scene_too(chromium: Chromium, page: Path, tmp_path: Path) -> None:
     _, _, splats = splatted.room()
@@ -370,6 +375,7 @@ def test_a_single_splat_is_a_scene_too(chromium: Chromium, page: Path, tmp_path:
     tab.close()
 
 
+@pytest.mark.slow
 def test_the_page_is_made_in_seconds(page: Path) -> None:
     began = time.process_time()
     written(page.parent)

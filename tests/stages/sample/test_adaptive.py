@@ -162,6 +162,7 @@ def test_cuts_of_real_clips(name: str) -> None:
     assert gaps_s(clips).max() <= max(0.204, step_s)
 
 
+@pytest.mark.slow
 @pytest.mark.data
 def test_memory_and_order_on_a_folder_of_photos(data: Path) -> None:
     reader = read(data / "sfm-fox", "images", max_side=128)

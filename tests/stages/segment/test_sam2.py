@@ -128,6 +128,7 @@ def same_as(masks: Masks, logits: np.ndarray, scores: np.ndarray) -> None:
             np.testing.assert_allclose(masks.score[at][row - 1], scores[t, n - 1], atol=1e-5)
 
 
+@pytest.mark.slow
 def test_what_moves_is_masked_as_documented(saved: Path) -> None:
     frames, motion = moving_clip()
     found = opened("moving").process(frames, motion)
@@ -144,6 +145,7 @@ def test_what_moves_is_masked_as_documented(saved: Path) -> None:
     np.testing.assert_array_equal(grown.instance, masks.instance)
 
 
+@pytest.mark.slow
 def test_what_a_detector_finds_is_masked_as_documented(saved: Path) -> None:
     frames, _ = moving_clip()
     options = {"threshold": 0.344, "labels": "dog, person"}
@@ -335,6 +337,7 @@ def test_more_things_than_allowed_are_told(saved: Path) -> None:
     assert "segment.most_things=1" in warning
 
 
+@pytest.mark.slow
 def test_fewer_things_at_a_time_where_a_gpu_runs_out_of_memory(
     saved: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -163,6 +163,7 @@ def test_new_splats_do_not_take_the_place_of_a_whole_region() -> None:
     assert 0.4 < (trainer.gaussians["means"][:-half, 0] < middle).float().mean() < 0.55
 
 
+@pytest.mark.slow
 def test_a_room_far_behind_is_frozen_until_its_turn(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -234,6 +235,7 @@ def grown(monkeypatch: pytest.MonkeyPatch) -> Any:
     stage.close()
 
 
+@pytest.mark.slow
 def test_training_goes_on_after_the_stream(grown: Any) -> None:
     stage, events, points = grown
     assert os.getpriority(os.PRIO_PROCESS, 0) < 19, "only the training so far gives way"
@@ -251,6 +253,7 @@ def test_training_goes_on_after_the_stream(grown: Any) -> None:
     assert times[0] > 0.4
 
 
+@pytest.mark.slow
 def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
     """The splats have grown on all but the left of the room, where there is no surface."""
     _, views, splats = splatted.room()
@@ -273,6 +276,7 @@ def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
     backend.close()
 
 
+@pytest.mark.slow
 def test_splats_that_do_not_fit_the_final_poses_are_replaced(grown: Any) -> None:
     stage, _, points = grown
     stage.config = stage.config.model_copy(update={"steps": 0})
@@ -295,6 +299,7 @@ def test_only_a_young_place_begins_at_half_resolution(steps_a_view: int, halving
     assert trainer.schedule.halvings(trainer.budget.end) == 0
 
 
+@pytest.mark.slow
 def test_a_state_that_stays_is_trained_once_through_the_schedule(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -331,6 +336,7 @@ def test_a_state_that_stays_is_trained_once_through_the_schedule(
     assert level.value == grown.last_psnr[1]
 
 
+@pytest.mark.slow
 def test_another_process_continues_from_a_snapshot(grown: Any, tmp_path: Path) -> None:
     stage, _, points = grown
     Snapshots(tmp_path).save(1, stage.snapshot())

@@ -49,6 +49,7 @@ def _often(monkeypatch):
     monkeypatch.setattr(_session, "REPORT_EVERY_S", -1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{}, {"strategy": "mcmc"}, {"refine_poses": True, "exposure": True}]
 )
@@ -189,6 +190,7 @@ def test_a_disk_that_is_full_costs_the_checkpoint_and_not_the_training(tmp_path)
     assert len(splats.means) > 0
 
 
+@pytest.mark.slow
 def test_photographs_of_nothing_leave_no_splat_and_say_so():
     dark = replace(room(), images=np.zeros_like(room().images))
     lone = replace(

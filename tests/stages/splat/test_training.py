@@ -82,6 +82,7 @@ def arrays(splats):
     return [splats.means, splats.quats, splats.log_scales, splats.opacity_logits, splats.sh]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategy", ["default", "mcmc"])
 def test_a_room_comes_to_look_like_its_photographs(strategy):
     before, start, _ = train(room(), steps=0)
@@ -133,6 +134,7 @@ def test_a_clock_that_ends_the_training_is_told():
     assert any("limit was reached after" in text and "splat.seconds" in text for text in warnings)
 
 
+@pytest.mark.slow
 def test_poses_that_are_off_are_refined():
     rng = np.random.default_rng(0)
     moved = room().T_world_camera.copy()
@@ -160,6 +162,7 @@ def test_poses_that_are_off_are_refined():
     assert np.array_equal(splats.T_world_camera[splats.held_out], moved[splats.held_out])
 
 
+@pytest.mark.slow
 def test_pictures_of_other_exposure_are_evened_out():
     images = room().images.copy()
     images[1::2] = np.clip(images[1::2] * 0.7, 0, 255).astype(np.uint8)
@@ -266,6 +269,7 @@ def test_without_a_gpu_the_cuda_model_says_what_to_do():
     stage.close()
 
 
+@pytest.mark.slow
 def test_pixels_need_not_be_square_nor_the_training_as_large_as_the_pictures():
     narrow = np.stack(
         [cv2.resize(i, (80, 90), interpolation=cv2.INTER_AREA) for i in room().images]
