@@ -75,14 +75,15 @@ def _epipole(plane: Array, there: Array, pixel: float) -> Array:
     longer = np.argsort(np.einsum("ij,ij->i", moved, moved))[len(moved) // 2 :]
     first, second = np.random.default_rng(0).choice(longer, (2, PAIRS))
     points = np.cross(lines[first], lines[second])
-    x, y, w = points[np.abs(points).max(axis=1) > 0].T[..., None]
-    if not len(x):
+    points = points[np.abs(points).max(axis=1) > 0]
+    if not len(points):
         return np.array([1.0, 0.0, 0.0])
-    toward = x - w * plane[:, 0], y - w * plane[:, 1]
-    off = np.abs(moved[:, 0] * toward[1] - moved[:, 1] * toward[0])
-    off /= np.maximum(np.sqrt(toward[0] ** 2 + toward[1] ** 2), 1e-12)
-    best = int(np.minimum(off, pixel).sum(axis=1).argmin())
-    point = np.array([x[best, 0], y[best, 0], w[best, 0]])
+    # The part of each displacement that is across the direction to each candidate.
+    ones = np.ones(len(plane))
+    toward_x, toward_y = (points[:, [k, 2]] @ np.stack([ones, -plane[:, k]]) for k in (0, 1))
+    off = np.abs(points @ lines.T)
+    off /= cv2.max(cv2.magnitude(toward_x, toward_y), 1e-12)
+    point = points[cv2.min(off, pixel).sum(axis=1).argmin()]
     return point / np.abs(point).max()
 
 

@@ -113,6 +113,8 @@ def grown(mask: Array, share: float) -> Array:
 
 def numbered(mask: Array) -> tuple[Array, Array]:
     """Return the connected patches, numbered from 1: int32 [H, W], and their boxes [N, 4] px."""
+    if not mask.any():
+        return np.zeros(mask.shape, np.int32), np.zeros((0, 4), np.float32)
     _, patch, stats, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8), connectivity=8)
     left, top, width, height, _ = stats[1:].T
     return patch, np.stack([left, top, left + width, top + height], axis=1).astype(np.float32)

@@ -53,6 +53,8 @@ class Model(Stage[Config]):
         moving = np.zeros((count, height, width), np.bool_)
         instance = np.zeros((count, height, width), np.uint16)
         for t, patches in enumerate(found):
+            if not len(patches.box):
+                continue
             instance[t] = _enlarged(patches.number.astype(np.uint16), width, height)
             left_out = grown(patches.number > 0, self.config.margin).astype(np.uint8)
             moving[t] = _enlarged(left_out, width, height) > 0
