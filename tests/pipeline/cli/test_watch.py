@@ -199,6 +199,7 @@ def workers_of(process: subprocess.Popen[str]) -> list[psutil.Process]:
     return [child for child in alive if "pipeline.worker" in " ".join(child.cmdline())]
 
 
+@pytest.mark.slow
 def test_a_signal_before_the_first_picture_leaves_nothing(film: Path, tmp_path: Path) -> None:
     with (
         Loopback(film, silent=True) as server,

@@ -237,6 +237,7 @@ def test_jobs_of_others_are_left_alone(command: Command, head: Head) -> None:
     assert "theirs" not in command("status")[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("job", "words"),
     [("nobody", "there is no job nobody at http://"), ("a/../b", "is not the name of a job")],

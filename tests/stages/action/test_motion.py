@@ -123,6 +123,7 @@ def test_events_of_a_live_camera_wait_for_few_later_pictures() -> None:
     assert max(later["object"]) <= 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lag_s", [0.4, 2.0])
 def test_camera_segments_tile_the_shot(lag_s: float) -> None:
     truth, pairs = toured(1)
@@ -155,6 +156,7 @@ def test_uneven_sampling_names_the_same() -> None:
     assert [said for _, said, _ in answer] == [label for label, _, _ in truth.segments]
 
 
+@pytest.mark.slow
 def test_a_stage_taken_up_from_a_snapshot_goes_on_as_before() -> None:
     truth, pairs = toured(0)
     stream = list(parcels(pairs, truth.pts_ns))
