@@ -99,6 +99,7 @@ def test_a_room_imports_only_rooms_below_it() -> None:
     assert wrong == []
 
 
+@pytest.mark.slow
 def test_what_a_room_re_exports_is_imported_from_the_room() -> None:
     """`from pipeline.worker import StageHost`: which file holds it is the room's own business."""
     offered = {
@@ -248,6 +249,7 @@ def test_only_the_cluster_and_its_client_import_ray() -> None:
     assert having, "nothing imports ray: this test reads the wrong files"
 
 
+@pytest.mark.slow
 def test_no_class_name_is_used_twice_across_rooms() -> None:
     """A name in a traceback or in grep's answer means one thing.
 

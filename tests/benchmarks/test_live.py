@@ -147,6 +147,7 @@ def test_a_camera_that_rests_first(film, tmp_path):
     assert np.array_equal(rested.T_world_camera[70], film.T_world_camera[10])
 
 
+@pytest.mark.slow
 def test_the_surface_is_seen_first_and_then_at_an_angle():
     film = staged(scenes.alone("truck-right", seed=1, seconds=1.0, width=64, height=36))
     points, first_s, twice_s = surface(film, columns=64)

@@ -114,6 +114,7 @@ def test_resume_does_only_what_an_option_outdates(
     assert after[out / "events.jsonl"] == before[out / "events.jsonl"]
 
 
+@pytest.mark.slow
 def test_resume_drops_what_was_left_out(here: Reel3d, short_film: Path, out: Path) -> None:
     done = here("run", short_film, "--out", out, *QUICK, "--resume", "export.flow_video=none")
     assert done.returncode == 0, done.stderr

@@ -79,6 +79,7 @@ def test_the_rooms_have_furniture_of_their_own(corridor):
     assert (counts > 12).all()
 
 
+@pytest.mark.slow
 def test_somebody_passes_and_does_not_stay():
     film = live.person(WIDTH)
     share = np.array([np.isnan(film.depth(i)).mean() for i in range(0, len(film), 6)])
@@ -88,6 +89,7 @@ def test_somebody_passes_and_does_not_stay():
     assert 0.15 < (share > 0.02).mean() < 0.7
 
 
+@pytest.mark.slow
 def test_nothing_is_seen_while_the_lens_is_covered_and_then_the_same_place():
     film = live.covered(WIDTH)
     start, end = (round(30 * s) for s in live.COVERED_S)

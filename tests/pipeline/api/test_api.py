@@ -171,6 +171,7 @@ def test_a_source_that_is_none_is_the_commands_error(tmp_path: Path) -> None:
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.slow
 def test_of_several_sources_one_may_fail(short_film: Path, tmp_path: Path) -> None:
     bad, good = pipeline.run_all(
         [tmp_path / "nowhere.mp4", short_film], out=tmp_path / "trip", **QUICK

@@ -78,6 +78,7 @@ SOURCES: list[tuple[Callable[[Path], None], str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "word"), SOURCES, ids=[make.__name__ for make, _ in SOURCES])
 def test_an_unusable_source_is_one_line_and_exit_code_3(
     tmp_path: Path, capfd: Say, make: Callable[[Path], None], word: str
@@ -112,6 +113,7 @@ def test_addresses_are_refused_without_a_connection_and_without_their_password(
     assert hidden is None or hidden not in said.err + said.out
 
 
+@pytest.mark.slow
 def test_one_frame_gives_what_one_frame_can_give(tmp_path: Path, capfd: Say) -> None:
     source = tmp_path / "still.mp4"
     encode(source, [picture(160, 120)])

@@ -207,6 +207,7 @@ def test_a_run_without_its_weights_makes_nothing(
     assert not out.exists()
 
 
+@pytest.mark.slow
 def test_a_run_names_its_weights(tmp_path: Path) -> None:
     torch.manual_seed(0)
     path = tmp_path / "raft.pth"

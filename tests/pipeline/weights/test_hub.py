@@ -262,6 +262,7 @@ def test_a_spoiled_memory_of_licenses_is_told(tmp_path: Path) -> None:
         licenses.accepted()
 
 
+@pytest.mark.slow
 def test_a_run_says_what_it_rests_on(
     serve: Serve, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -233,6 +233,7 @@ def test_a_damaged_record_is_cold(recorded: Path) -> None:
     assert state.examine()[0] == "cold"
 
 
+@pytest.mark.slow
 def test_options_are_read_without_numba() -> None:
     """Every command reads them; numba takes longer to load than all stages."""
     read = (

@@ -174,6 +174,7 @@ def still(count: int, size: tuple[int, int] = (36, 64)) -> list[Pair]:
     return [(np.zeros((*size, 2), np.float32), np.ones(size, np.float32))] * count
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_shot() -> None:
     model = opened("action", "motion")
     sizes = []
@@ -296,6 +297,7 @@ def clip_at_ten(path: Path, seconds: float) -> Frames:
     return clip_of(np.stack(images), np.array(times))
 
 
+@pytest.mark.slow
 @pytest.mark.data
 @pytest.mark.parametrize(
     ("name", "camera", "moving"),

@@ -180,6 +180,7 @@ def test_the_edge_never_makes_its_writer_wait_and_loses_nothing_uncounted() -> N
 # What comes
 
 
+@pytest.mark.slow
 def test_every_picture_comes_once_in_order_and_in_time(server: Loopback) -> None:
     reported = Reported()
     reader = connect(server.url(), reported, for_s=2.5)
@@ -306,6 +307,7 @@ def test_a_slow_camera_is_not_taken_for_a_silent_one(tmp_path: Path) -> None:
     assert (got[-1][1] - got[-4][1]) / 3 == pytest.approx(0.8e9, abs=0.25e9)
 
 
+@pytest.mark.slow
 def test_damage_costs_pictures_up_to_the_next_keyframe_only(tmp_path: Path) -> None:
     reported = Reported()
     options = {"g": "30", "tune": "zerolatency"}
@@ -340,6 +342,7 @@ def test_a_stall_and_a_closed_connection_begin_a_new_segment(film: Path) -> None
         assert figures(reported)["reconnects"] == 1
 
 
+@pytest.mark.slow
 def test_frames_flow_again_after_the_server_was_killed(film: Path) -> None:
     reported = Reported()
     times = list[int]()

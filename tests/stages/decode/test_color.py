@@ -74,6 +74,7 @@ def test_an_unnamed_matrix_is_that_of_ffmpeg(tmp_path: Path) -> None:
     assert np.abs(image[16, 8::16].astype(int) - PATCHES).max() <= 3
 
 
+@pytest.mark.slow
 def test_hdr_is_mapped_and_told(tmp_path: Path) -> None:
     # PQ (SMPTE ST 2084): 100 cd/m2, the white of an ordinary screen, is coded as 0.508.
     white = np.full((8, 3), 0.508 * 255)

@@ -43,6 +43,7 @@ def continued(uri: str, away_s: float, **options: Any) -> tuple[list[Any], list[
     return before, after, reported
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away_s", [0.0, 1.5])
 def test_a_played_file_goes_on_where_it_is_by_then(film: Path, away_s: float) -> None:
     before, after, reported = continued(str(film), away_s)
@@ -57,6 +58,7 @@ def test_a_played_file_goes_on_where_it_is_by_then(film: Path, away_s: float) ->
     assert said["processed_frames"] == len(before) + len(after)
 
 
+@pytest.mark.slow
 def test_the_time_and_the_numbers_of_a_camera_continue(film: Path) -> None:
     with Loopback(film, loop=True) as server:
         before, after, reported = continued(server.url(), 0.5, for_s=2.5)

@@ -235,6 +235,7 @@ def test_depth_goes_with_the_keyframes(model: str, tmp_path: Path) -> None:
         assert same(made.depth[row], meters(int(index)))
 
 
+@pytest.mark.slow
 def test_a_clip_that_is_decoded_again_has_its_depth(tmp_path: Path, short_film: Path) -> None:
     (clip,) = sample(read(kitchen(tmp_path, 3), "images"), "dense")
     assert same(clip.depth, np.stack([meters(i) for i in range(3)]))

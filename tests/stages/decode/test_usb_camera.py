@@ -106,6 +106,7 @@ def device(
     return Device(tmp_path / "video0", packet)
 
 
+@pytest.mark.slow
 def test_pictures_come_and_come_again_after_it_was_unplugged(
     device: Device, tmp_path: Path
 ) -> None:

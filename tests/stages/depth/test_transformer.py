@@ -101,6 +101,7 @@ def test_it_equals_the_documented_use(checkpoints: Path, name: str, batch: int) 
         assert_same(found[k], wanted)
 
 
+@pytest.mark.slow
 def test_zoedepth_averages_with_the_mirrored_picture_as_documented(checkpoints: Path) -> None:
     folder, picture = checkpoints / "zoedepth", pictures(1)[0]
     processor = hf.AutoImageProcessor.from_pretrained(folder)
@@ -449,6 +450,7 @@ def test_too_small_pictures_are_refused(checkpoints: Path, views: Views) -> None
         )
 
 
+@pytest.mark.slow
 def test_a_picture_of_8k(checkpoints: Path) -> None:
     picture = np.zeros((1, 4320, 7680, 3), np.uint8)
     picture[:, :, 4000:] = 200

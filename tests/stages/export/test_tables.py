@@ -289,6 +289,7 @@ def test_a_full_disk_is_one_clear_line(model, most_bytes, tmp_path):
     assert list(tmp_path.rglob("*.*")) == []
 
 
+@pytest.mark.slow
 def test_events_take_no_memory():
     """Those of 10 hours of a camera."""
     table = EventTable()

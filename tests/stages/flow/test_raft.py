@@ -113,6 +113,7 @@ def test_any_number_of_threads_says_the_same(network: tuple[str, Any], checkpoin
     assert np.array_equal(made[0], made[2])
 
 
+@pytest.mark.slow
 def test_a_state_dict_of_torch_is_read_too(
     network: tuple[str, Any], checkpoint: Path, tmp_path: Path
 ) -> None:
@@ -127,6 +128,7 @@ def test_a_state_dict_of_torch_is_read_too(
     assert np.array_equal(*both)
 
 
+@pytest.mark.slow
 def test_large_frames_are_tiled(network: tuple[str, Any], checkpoint: Path) -> None:
     name, model = network
     images = film(2, 144, 384)
@@ -153,6 +155,7 @@ def test_blending_keeps_what_the_tiles_agree_on() -> None:
     assert np.allclose(blended(parts, 300, 700), whole, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_when_memory_runs_out_the_batch_is_halved(
     network: tuple[str, Any], checkpoint: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -54,6 +54,7 @@ def located(points: Points, views: Views, depth: DepthMaps, **options: object) -
     return stage.process(points=points, views=views, depth=depth)
 
 
+@pytest.mark.slow
 def test_each_thing_is_one_object_at_its_place(
     scene: Furnished, views: Views, depth: DepthMaps, points: Points
 ) -> None:

@@ -130,6 +130,7 @@ def documented(name: str, images: np.ndarray, most: int) -> list[tuple[Any, Any,
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [(96, 128), (90, 121)])
 @pytest.mark.parametrize("batch", [1, 2])
 @pytest.mark.parametrize("name", KORNIA)

@@ -487,6 +487,7 @@ def test_any_size_of_frame_is_scored(
     assert np.isfinite(found.score).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [(1, 1), (3, 3), (3, 200)])
 @pytest.mark.parametrize("kind", sorted({**VIDEO_CLASSIFIERS, **WORD_NETWORKS}))
 def test_tiny_frames_are_scored_as_their_enlarged_selves(

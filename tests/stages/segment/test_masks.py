@@ -155,6 +155,7 @@ def test_masks_cost_no_features_where_there_are_more() -> None:
     assert rest.xy[:, 0].min() >= 160
 
 
+@pytest.mark.slow
 def test_masks_never_take_away_the_poses() -> None:
     """All but a strip is masked: the poses come from the whole pictures, and a warning says so."""
     truth = film([Segment("truck-right", 1.2)], 1, width=320, height=180)

@@ -68,6 +68,7 @@ def same_rows(found: list[Any], expected: list[Any]) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rt_detr", "rt_detr_v2", "d_fine"])
 def test_a_detector_sees_what_its_documented_usage_gives(kind: str, saved: Path) -> None:
     clip = frames()
@@ -174,6 +175,7 @@ def test_only_what_may_move_is_masked(wanted: str, text: str, moving: set[str]) 
     np.testing.assert_array_equal(masks.moving[0], expected)
 
 
+@pytest.mark.slow
 def test_batches_and_threads_change_nothing(saved: Path) -> None:
     clip = frames(5)
     options = {"checkpoint": str(saved / "rt_detr"), "threshold": 0.3, "labels": "all"}
@@ -185,6 +187,7 @@ def test_batches_and_threads_change_nothing(saved: Path) -> None:
     np.testing.assert_allclose(one.box, batched.box, atol=1e-3)
 
 
+@pytest.mark.slow
 def test_boxes_are_masked_whole_and_grown(saved: Path) -> None:
     options = {"checkpoint": str(saved / "rt_detr"), "threshold": 0.3, "labels": "all"}
     bare = opened("detection", margin=0, **options).process(frames())
@@ -200,6 +203,7 @@ def test_boxes_are_masked_whole_and_grown(saved: Path) -> None:
     assert grown.moving.sum() > bare.moving.sum()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("height", "width"), [(8, 8), (5, 300), (4320, 7680)])
 @pytest.mark.parametrize("kind", ["rt_detr", "eomt"])
 def test_any_size_of_frame_will_do(kind: str, height: int, width: int, saved: Path) -> None:
@@ -231,6 +235,7 @@ def test_scores_that_are_no_numbers_are_told(
     assert "in 3 of 3 frames" in warning
 
 
+@pytest.mark.slow
 def test_half_the_batch_where_a_gpu_runs_out_of_memory(
     saved: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

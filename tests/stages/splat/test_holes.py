@@ -39,6 +39,7 @@ def test_a_camera_that_turns_a_little_further_sees_no_black(trainer: Trainer) ->
     assert (trainer.render(beyond, 0).alpha < 0.5).float().mean() < 0.005
 
 
+@pytest.mark.slow
 def test_guesses_hide_nothing_that_another_view_shows(trainer: Trainer) -> None:
     """Every other slice of the far half is missing, and near things are on the rims of the gaps."""
     views = [trainer.training_views.get(n) for n in trainer.training_views.trained.tolist()]

@@ -71,6 +71,7 @@ def test_what_was_interrupted_goes_on_as_if_it_had_not_been(tmp_path, options):
     assert not (tmp_path / _session.CHECKPOINT).exists()
 
 
+@pytest.mark.slow
 def test_a_checkpoint_of_another_scene_is_told_and_not_used(tmp_path):
     interrupt(tmp_path, 0.2, replace(room(), images=255 - room().images))
     fresh = train(room(), steps=10)[0]

@@ -106,6 +106,7 @@ def test_equal_seeds_give_equal_bits_for_any_number_of_threads():
     assert not np.array_equal(one.means[:100], changed.means[:100])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategy", ["default", "mcmc"])
 def test_every_choice_is_seeded_in_growth_too(strategy):
     a = train(room(), steps=50, strategy=strategy)[0]
@@ -113,6 +114,7 @@ def test_every_choice_is_seeded_in_growth_too(strategy):
     assert all(np.array_equal(x, y) for x, y in zip(arrays(a), arrays(b), strict=True))
 
 
+@pytest.mark.slow
 def test_a_training_until_the_best_does_rounds_and_says_how_many_steps():
     # Few, so that a slow machine has the time for more than one round.
     _, once, _ = train(room(), steps=10)

@@ -264,6 +264,7 @@ def test_the_viewer_shows_the_cloud_if_told_so(run_folder, tmp_path):
         stage.show(run_folder, tmp_path / "a.png")
 
 
+@pytest.mark.slow
 def test_open3d_draws_the_same_splats(run_folder, tmp_path):
     """Open3D leaves tiles of 16 px black on software drivers; all else must be equal."""
     trouble = view_open3d._draw(

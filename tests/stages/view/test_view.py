@@ -292,6 +292,7 @@ def test_when_open3d_dies_the_picture_is_still_drawn(run_folder, tmp_path, monke
     assert [p.name for p in tmp_path.iterdir() if p.is_file()] == ["a.png"]
 
 
+@pytest.mark.slow
 def test_a_process_that_dies_or_hangs_is_words(run_folder, monkeypatch):
     # A driver that cannot exist: Open3D then ends its process.
     for name in ("VK_ICD_FILENAMES", "VK_DRIVER_FILES"):
