@@ -293,6 +293,14 @@ def spoil(scratch: Path) -> None:
                 spool.write(b'\x07torn{"index": 12')
 
 
+def crash(stage: Any, folder: Path) -> None:
+    """End a stage as the death of its process would: its threads stop, and nothing is closed."""
+    if hasattr(stage, "_files"):
+        # Otherwise the thread of the events might still replace the files of the next worker.
+        stage._files._rewriter.stop()
+    spoil(folder / ".reel3d" / "scratch")
+
+
 def test_the_film_covers_every_stage_that_folds() -> None:
     """A new model must be put into the one list or the other."""
     known = {(step, model) for step in ORDER[2:] if step != "report" for model in models(step)}
@@ -339,10 +347,7 @@ def test_a_stage_goes_on_from_every_snapshot(
                 kept.save(cut, stage.snapshot())
                 before = Outcome(list(first.messages), list(first.events))
         # It is gone without a word: nothing is closed. What came after the snapshot is lost.
-        if model == "events":
-            # Otherwise its thread might still replace the files of the next worker.
-            stage._files._rewriter.stop()
-        spoil(folder / ".reel3d" / "scratch")
+        crash(stage, folder)
         again = opened(step, model, folder, before, variant)
         again.restore(Snapshots(folder / ".reel3d" / "snapshots").load(cut)[0])
         list(feed(again, parcels[cut:], before))
@@ -365,7 +370,7 @@ def test_a_crash_before_the_first_snapshot_leaves_no_trace(
         if before == "crashed":
             lost = opened(step, model, folder, Outcome())
             list(feed(lost, parcels[2:4], Outcome()))
-            spoil(folder / ".reel3d" / "scratch")
+            crash(lost, folder)
         outcome = Outcome()
         stage = opened(step, model, folder, outcome)
         list(feed(stage, parcels, outcome))
