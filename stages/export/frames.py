@@ -183,15 +183,8 @@ def _median_px(motion: Motion | None) -> list[float | None]:
         if len(length) < 0.1 * flow[::2, ::2, 0].size:
             # Sparse flow: use every tracked point.
             length = _known_lengths(flow)
-        lengths.append(_median(length) if len(length) else None)
+        lengths.append(float(np.median(length)) if len(length) else None)
     return lengths
-
-
-def _median(values: Array) -> float:
-    """Return the median of values [N] in an eighth of the time of `np.median`; reorders them."""
-    half = len(values) // 2
-    values.partition(half)
-    return float(values[half] + values[: len(values) - half].max()) / 2
 
 
 def _known_lengths(flow: Array) -> Array:
