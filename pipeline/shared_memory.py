@@ -22,8 +22,10 @@ import numpy.typing as npt
 
 __all__ = ["GrowingStack", "SharedMemory", "anonymous_file", "zeros"]
 
-FIRST_ROOM = 16
-"""Number of rows that memory is reserved for at first; the system provides what is written."""
+FIRST_ROOM, FIRST_BYTES = 256, 2**28
+"""Most rows and bytes that are reserved at first. The system provides only what is written, whereas
+moving 70 keyframes and their depth to larger buffers stalls a growing place for most of a second.
+"""
 MOST_BUFFERS = 4
 """Maximum number of buffers of a stack: several stages may still be using earlier states."""
 SPARE_FOR = 16
@@ -176,9 +178,10 @@ class GrowingStack:
         self._appends = 0
         buffer = next((one for one in self._buffers if one.is_free(len(rows))), None)
         if buffer is None:
-            room = max((one.room for one in self._buffers), default=FIRST_ROOM)
-            room = room if len(rows) <= room else 2 * len(rows)
-            buffer = _Buffer(room, rows[0], array(rows[0]))
+            first = array(rows[0])
+            least = min(FIRST_ROOM, FIRST_BYTES // max(first.nbytes, 1))
+            room = max((one.room for one in self._buffers), default=least)
+            buffer = _Buffer(room if len(rows) <= room else 2 * len(rows), rows[0], first)
         others = [one for one in self._buffers if one is not buffer and one.room >= buffer.room]
         self._buffers = [*others[1 - MOST_BUFFERS :], buffer]
         return buffer.write(rows, array)

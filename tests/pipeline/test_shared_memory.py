@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline.shared_memory import SPARE_FOR, GrowingStack, SharedMemory, zeros
+from pipeline.shared_memory import FIRST_ROOM, SPARE_FOR, GrowingStack, SharedMemory, zeros
 from pipeline.worker.transfer import receive, send
 
 
@@ -49,7 +49,8 @@ def test_without_shared_memory_arrays_are_ordinary_ones(monkeypatch: pytest.Monk
 
 
 def test_only_new_rows_are_read() -> None:
-    rows = [[n] for n in range(40)]
+    counts = 3, FIRST_ROOM, FIRST_ROOM + 1
+    rows = [[n] for n in range(counts[-1])]
     read = []
 
     def array(row: list[int]) -> np.ndarray:
@@ -57,9 +58,9 @@ def test_only_new_rows_are_read() -> None:
         return np.full((2, 2), row[0])
 
     stack = GrowingStack()
-    states = [stack.of(rows[:count], array) for count in (3, 5, 40)]
-    assert read == [*range(5), *range(40)], "the third state needs more room"
-    for state, count in zip(states, (3, 5, 40), strict=True):
+    states = [stack.of(rows[:count], array) for count in counts]
+    assert read == [*range(counts[1]), *range(counts[2])], "the third state needs more room"
+    for state, count in zip(states, counts, strict=True):
         assert state[:, 0, 0].tolist() == list(range(count))
         assert not state.flags.writeable
     # Another row in the middle: what was returned before must not change.
