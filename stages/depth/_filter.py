@@ -92,8 +92,11 @@ def _reduced(masks: npt.NDArray[np.bool_], rows: int, columns: int) -> npt.NDArr
     """Return the masks at another size, true where any part of a pixel is masked."""
     if masks.shape[1:] == (rows, columns):
         return masks
-    small = [
-        cv2.resize(mask.astype(np.float32), (columns, rows), interpolation=cv2.INTER_AREA) > 0
-        for mask in masks
-    ]
-    return np.stack(small)
+    small = np.zeros((len(masks), rows, columns), np.bool_)
+    for mask, out in zip(masks, small, strict=True):
+        if mask.any():
+            share = cv2.resize(
+                mask.astype(np.float32), (columns, rows), interpolation=cv2.INTER_AREA
+            )
+            out[:] = share > 0
+    return small

@@ -8,6 +8,7 @@ inverse depth: image motion is almost linear in it, and w = 0 is infinity.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import pairwise
 
 import numpy as np
 import numpy.typing as npt
@@ -114,24 +115,31 @@ def choose_neighbors(rig: Rig, count: int) -> list[list[int]]:
     views = len(rig.K)
     if not any(len(seen) >= LEAST_SHARED for seen in rig.seen):
         return [_by_order(rig, i, count) for i in range(views)]
-    worth, reach = np.zeros((views, views)), np.zeros((views, views))
-    for i in range(views):
-        for j in range(i):
-            shared = np.intersect1d(rig.seen[i], rig.seen[j], assume_unique=True)
-            if len(shared) < LEAST_SHARED:
-                continue
-            rays = [rig.points[shared] - rig.centers[k] for k in (i, j)]
-            cosine = np.sum(rays[0] * rays[1], axis=1) / np.maximum(
-                np.linalg.norm(rays[0], axis=1) * np.linalg.norm(rays[1], axis=1), 1e-30
-            )
-            angle = np.degrees(np.arccos(np.clip(cosine, -1, 1)))
-            reach[i, j] = reach[j, i] = np.median(angle)
-            if reach[i, j] < LEAST_ANGLE_DEG:
-                continue
-            width = np.where(angle < BEST_ANGLE_DEG, NARROW_DEG, WIDE_DEG)
-            score = np.exp(-0.5 * ((angle - BEST_ANGLE_DEG) / width) ** 2).sum()
-            worth[i, j] = worth[j, i] = score
+    view = np.repeat(np.arange(views), [len(seen) for seen in rig.seen])
+    point = np.concatenate(rig.seen)
+    rays = rig.points[point] - rig.centers[view]
+    rays /= np.maximum(np.linalg.norm(rays, axis=1, keepdims=True), 1e-30)
+    starts = np.searchsorted(view, np.arange(views + 1))
+    worth = np.zeros((views, views))
+    for i, (start, end) in enumerate(pairwise(starts)):
+        # Each observation by an earlier view, and that of the same point by this one.
+        mine = np.full(len(rig.points), -1)
+        mine[point[start:end]] = np.arange(start, end)
+        mine = mine[point[:start]]
+        theirs = np.flatnonzero(mine >= 0)
+        cosine = np.einsum("ni,ni->n", rays[mine[theirs]], rays[theirs])
+        worth[i] = _worth(view[theirs], np.degrees(np.arccos(np.clip(cosine, -1, 1))), views)
+    worth += worth.T
     return [_greedy(rig, i, worth[i], count) for i in range(views)]
+
+
+def _worth(view: npt.NDArray[np.int64], angle: Floats, views: int) -> Floats:
+    """Return the score of each view, [K], from the view and the angle of each shared point, [N]."""
+    shared = np.bincount(view, minlength=views)
+    narrow = np.bincount(view[angle < LEAST_ANGLE_DEG], minlength=views)
+    width = np.where(angle < BEST_ANGLE_DEG, NARROW_DEG, WIDE_DEG)
+    score = np.bincount(view, np.exp(-0.5 * ((angle - BEST_ANGLE_DEG) / width) ** 2), views)
+    return np.where((shared >= LEAST_SHARED) & (2 * narrow <= shared), score, 0.0)
 
 
 def _by_order(rig: Rig, i: int, count: int) -> list[int]:
