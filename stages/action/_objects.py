@@ -47,6 +47,8 @@ MOVING_PX = (0.25, 1.0)
 applies."""
 TEXTURED = 0.15
 """Weight below which a sample is ignored."""
+FITTED = 200
+"""Approximate maximum number of points of the planar fit, which has no noise, for a homography."""
 
 
 def object_evidence(samples: FlowSamples, fit: PlanarFit) -> float:
@@ -91,7 +93,8 @@ def _across(at: Array, flow: Array, fitted: Array) -> Array:
     bends towards near things, and so leaves residuals across the lines.
     """
     here, there = at - flow / 2, at + flow / 2
-    H, _ = cv2.findHomography(at - fitted / 2, at + fitted / 2)
+    few = slice(None, None, 1 + len(at) // FITTED)
+    H, _ = cv2.findHomography(at[few] - fitted[few] / 2, at[few] + fitted[few] / 2)
     F = None if H is None else fundamental_matrix(H, here, there, 1.0)
     if F is None:
         return np.zeros(len(at))

@@ -69,21 +69,18 @@ class PlanarFit:
 
 def fit_plane(samples: FlowSamples) -> PlanarFit:
     """Fit by least squares, then by coarse-to-fine reweighted least squares (Geman-McClure)."""
-    basis = _basis(samples.at)
-    rows = basis.reshape(-1, 8)
+    basis, flow = _basis(samples.at), samples.flow.T.ravel()
     # Without any texture the system is singular; a small ridge keeps it solvable.
     ridge = 1e-6 * max(samples.weight.sum(), 1e-9) * np.array([0.01, 0.01, 1, 1, 1, 1, 1, 1])
     parameters, noise = np.zeros(8), NOISE_PX * samples.pixel
     for factor in (None, *COARSE_TO_FINE):
         weight = samples.weight
         if factor is not None:
-            square = ((samples.flow - basis @ parameters) ** 2).sum(axis=1)
+            square = np.square(flow - parameters @ basis).reshape(2, -1).sum(axis=0)
             scale = max(factor * float(np.sqrt(np.median(square))), noise)
             weight = weight / (1 + square / scale**2) ** 2
-        weighted = (basis * weight[:, None, None]).reshape(-1, 8)
-        parameters = np.linalg.solve(
-            rows.T @ weighted + np.diag(ridge), weighted.T @ samples.flow.reshape(-1)
-        )
+        weighted = basis * np.tile(weight, 2)
+        parameters = np.linalg.solve(weighted @ basis.T + np.diag(ridge), weighted @ flow)
     found = _with(samples, basis, parameters)
     if _rather_at_rest(samples, found):
         return _with(samples, basis, np.zeros(8))
@@ -91,7 +88,7 @@ def fit_plane(samples: FlowSamples) -> PlanarFit:
 
 
 def _with(samples: FlowSamples, basis: Array, parameters: Array) -> PlanarFit:
-    fitted = basis @ parameters
+    fitted = (parameters @ basis).reshape(2, -1).T
     residual = samples.flow - fitted
     total = max(float(samples.weight.sum()), 1e-12)
     size = float(np.sqrt((samples.weight * (fitted**2).sum(axis=1)).sum() / total))
@@ -112,11 +109,12 @@ def _rather_at_rest(samples: FlowSamples, found: PlanarFit) -> bool:
 
 
 def _basis(at: Array) -> Array:
+    """Return the flow at points [N, 2] for each parameter, [8, 2 N]: all u, then all v."""
     x, y = at.T
     one, zero = np.ones_like(x), np.zeros_like(x)
-    u = np.stack([one, zero, x, y, zero, zero, x * x, x * y], axis=-1)
-    v = np.stack([zero, one, zero, zero, x, y, x * y, y * y], axis=-1)
-    return np.stack([u, v], axis=1)
+    u = [one, zero, x, y, zero, zero, x * x, x * y]
+    v = [zero, one, zero, zero, x, y, x * y, y * y]
+    return np.hstack([u, v])
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

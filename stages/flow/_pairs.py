@@ -11,10 +11,10 @@ import numpy.typing as npt
 from pydantic import Field
 
 from pipeline.contract import Frames, Motion, Options
-from stages._geometry.vector_fields import resized
+from stages._geometry.vector_fields import scaled
 from stages.flow._consistency import confidence
 
-__all__ = ["SMALLEST_PX", "FlowOptions", "dense_motion", "lumas", "scaled_flow", "working_size"]
+__all__ = ["SMALLEST_PX", "FlowOptions", "dense_motion", "lumas", "scale_flow", "working_size"]
 
 GrayArray = npt.NDArray[Any]
 FloatArray = npt.NDArray[Any]
@@ -74,7 +74,7 @@ def dense_motion(
     if min(gray[0].shape) >= SMALLEST_PX:
         for t in range(count):
             forward, weight = _both_ways(gray[t], gray[t + 1], flow_between)
-            flow[t], trust[t] = scaled_flow(forward, weight, (w, h))
+            scale_flow(forward, weight, flow[t], trust[t])
     return Motion(clip=frames.clip, flow=flow, confidence=trust)
 
 
@@ -92,9 +92,11 @@ def _both_ways(
     return forward, confidence(forward, backward)
 
 
-def scaled_flow(
-    flow: FloatArray, trust: FloatArray, size: tuple[int, int]
-) -> tuple[FloatArray, FloatArray]:
-    """Resize a flow [h, w, 2] px and its confidence [h, w] to another size (width, height) px."""
-    trust = cv2.resize(trust, size, interpolation=cv2.INTER_LINEAR)
-    return resized(flow, size, cv2.INTER_LINEAR), trust
+def scale_flow(flow: FloatArray, trust: FloatArray, out: FloatArray, out_trust: FloatArray) -> None:
+    """Resize a flow [h, w, 2] px and its confidence [h, w] into float32 arrays of another size."""
+    (h, w), (height, width) = trust.shape, out_trust.shape
+    flow = scaled(flow, width / w, height / h)
+    # OpenCV ignores a destination of another dtype.
+    assert flow.dtype == trust.dtype == out.dtype == out_trust.dtype
+    cv2.resize(flow, (width, height), out, interpolation=cv2.INTER_LINEAR)
+    cv2.resize(trust, (width, height), out_trust, interpolation=cv2.INTER_LINEAR)

@@ -19,7 +19,7 @@ from stages._networks.batching import Batches
 from stages._networks.checkpoints import check_device, device_of
 from stages._networks.torchvision_weights import torchvision_weights
 from stages.flow._consistency import confidence
-from stages.flow._pairs import SMALLEST_PX, FlowOptions, scaled_flow, working_size
+from stages.flow._pairs import SMALLEST_PX, FlowOptions, scale_flow, working_size
 from stages.flow._tiles import Tile, blended, tiles
 
 __all__ = ["Config", "Model"]
@@ -139,7 +139,7 @@ class Model(Stage[Config]):
         if count > 0 and min(size) >= SMALLEST_PX:
             images = np.stack([_resized(image, size) for image in frames.images])
             for t, (there, back) in enumerate(self._both_ways(images)):
-                flow[t], trust[t] = scaled_flow(there, confidence(there, back), (width, height))
+                scale_flow(there, confidence(there, back), flow[t], trust[t])
         return Motion(clip=frames.clip, flow=flow, confidence=trust)
 
     def _both_ways(self, images: Any) -> list[tuple[Any, Any]]:

@@ -197,18 +197,20 @@ def change(
     low, high = picture.low[box], picture.high[box]
     least = np.full(low.shape, np.inf, np.float32)
     for there in _brought_back(other.gray, camera.begun_at(box), flow, low.shape):
-        inside = there >= 0
+        outside = there < 0
         there *= np.float32(gain)
         # Birchfield and Tomasi (PAMI 1998): values between those of the neighbors do not count.
-        difference = cv2.max(there - high, low - there)
-        difference = cv2.max(difference, 0) * inside
+        difference = cv2.absdiff(there, cv2.min(cv2.max(there, low), high))
+        difference[outside] = 0
         # Compare whole windows: too many single pixels match at some depth.
         difference = cv2.blur(difference, window)
-        np.minimum(least, difference, out=least, where=inside)
-    seen = np.isfinite(least)
-    few = least[::SAMPLE, ::SAMPLE][seen[::SAMPLE, ::SAMPLE]]
+        difference[outside] = np.inf
+        cv2.min(least, difference, least)
+    unseen = least == np.inf
+    few = least[::SAMPLE, ::SAMPLE][~unseen[::SAMPLE, ::SAMPLE]]
+    least[unseen] = 0
     found = np.zeros(shape, np.float32)
-    found[box] = np.where(seen, least, np.float32(0))
+    found[box] = least
     return Change(found, float(np.median(few)) if few.size else np.inf)
 
 
