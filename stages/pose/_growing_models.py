@@ -87,9 +87,9 @@ adjusted together with all others."""
 REFINED_SHARE = 0.1
 """Share by which a model grows after a loop before it is refined as a whole. Measured on a
 walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
-MEANWHILE = 0.04
+MEANWHILE = 0.08
 """Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
-takes 5 ms an image, and so an eighth of a second for each new one."""
+takes 10 CPU ms an image, and so an eighth of a second for each new one."""
 MOST_COMPARED = 32
 """Number of distant keyframes that each new one is compared with."""
 
