@@ -103,8 +103,8 @@ class Context:
     survives a crash, so a snapshot may refer to files in it; the runner removes it when the stage
     has ended."""
     delay_s: Callable[[], float] = field(default=_keep_up, repr=False)
-    """How long the stages that follow the place of a camera last took for a state of it, while the
-    next one waited; 0 if they keep up. A stage may then give them less to do."""
+    """The longest that a stage lately took for a state of the place of a camera, while the next
+    one waited; 0 if they keep up. A stage may then give them less to do."""
     report: Callable[[Event], None] = field(default=_ignore, repr=False)
     """Receives progress, warnings, losses and metrics."""
 

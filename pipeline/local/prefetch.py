@@ -16,6 +16,8 @@ T = TypeVar("T")
 
 CLOSE_GRACE_S = 1.0
 """Time to wait for a thread that is busy in a stage; after it, the daemon thread is abandoned."""
+REMEMBERED_S = 2.0
+"""Time for which a delay counts. A consumer that has only just caught up has no time to spare."""
 
 
 class _End:
@@ -48,7 +50,9 @@ class Prefetch(Iterator[T], Generic[T]):
         self._stop = threading.Event()
         self._upstream = upstream
         self._ended = False
-        self._taken_at, self._took_s = time.monotonic(), 0.0
+        self._taken_at = time.monotonic()
+        self._delays: list[tuple[float, float]] = []
+        """When the consumer was done with an item while the next waited, and how long it took."""
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
@@ -96,10 +100,10 @@ class Prefetch(Iterator[T], Generic[T]):
     def __next__(self) -> T:
         if self._ended:
             raise StopIteration
-        late = self.ready
-        item = self._queue.get()
         now = time.monotonic()
-        self._took_s, self._taken_at = now - self._taken_at if late else 0.0, now
+        self._delays = self._recent(now) + [(now, now - self._taken_at)] * self.ready
+        item = self._queue.get()
+        self._taken_at = time.monotonic()
         if isinstance(item, _End):
             self._ended = True
             self._thread.join()
@@ -115,9 +119,13 @@ class Prefetch(Iterator[T], Generic[T]):
 
     @property
     def delay_s(self) -> float:
-        """How long the consumer last took while the next item waited; 0 if none did."""
-        waits_s = time.monotonic() - self._taken_at if self.ready else 0.0
-        return max(self._took_s, waits_s)
+        """The longest that the consumer took lately while the next item waited; 0 if none did."""
+        now = time.monotonic()
+        waits_s = now - self._taken_at if self.ready else 0.0
+        return max([waits_s, *(took_s for _, took_s in self._recent(now))])
+
+    def _recent(self, now: float) -> list[tuple[float, float]]:
+        return [(at, took_s) for at, took_s in self._delays if now - at < REMEMBERED_S]
 
     def close(self) -> None:
         """Stop the upstream iterator and wait for its thread, unless a stage blocks it for long."""

@@ -37,7 +37,7 @@ from pipeline.contract import (
     Warn,
 )
 from pipeline.contract.places import by_type, context_of_place
-from pipeline.contract.stage import iterate
+from pipeline.contract.stage import LATE_S, iterate
 from pipeline.errors import PartNotMade, Reel3dError, WorkerDied
 from pipeline.local.prefetch import Prefetch
 from pipeline.storage import PlannedStage, RunFolder
@@ -62,6 +62,11 @@ log = logging.getLogger(__name__)
 POSES_NICENESS, NICENESS = 5, 10
 """Of the poses while a camera runs, and of the rest of the reconstruction. Events come first; depth
 and surface catch up faster than poses, since they skip states."""
+
+FEW_CORES = 4
+"""Number of cores up to which the splats pause while the place is late. Their low priority is not
+enough: Linux moves a waiting thread at once only to a core that runs nothing. Measured on two busy
+cores: in a tenth of the time, the splats had one while the place waited for the other."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
@@ -207,6 +212,10 @@ class LocalRunner:
         """Return whether the finished place has waited too long for earlier states."""
         return time.monotonic() > self._finished_at + SPLAT_PATIENCE_S
 
+    def short_of_time(self) -> bool:
+        """Return whether the growing place needs every core."""
+        return self.options.threads <= FEW_CORES and self._delay_s() > LATE_S
+
     def context(self, name: str, report: Callable[[Event], None]) -> Context:
         """Return the context of a stage that starts from its initial state."""
         self.folder.clear_scratch(name)
@@ -346,7 +355,10 @@ class _StageRunner:
         return self._planned.link.part == 1 and self._planned.link.stage.isolated
 
     def prepare(self) -> None:
-        """Open the stage and load its kernels, unless its turn comes late."""
+        """Open a stage of the place and load its kernels, or start the process of the splats.
+
+        Started with the first surface, that process would delay the next ones by a second.
+        """
 
         def ready() -> Iterator[Any]:
             self.open()
@@ -354,7 +366,7 @@ class _StageRunner:
                 self._planned.link.stage.compile_kernels()
             return iter(())
 
-        if self._planned.link.part == 1:
+        if self._planned.link.part == 1 or Splats in self._planned.link.ports.makes:
             self._attempt({}, "the stream", ready)
 
     def pump(self, items: Items) -> Items:
@@ -423,8 +435,12 @@ class _StageRunner:
 
     def _process(self, arguments: dict[str, Any]) -> Iterator[Any]:
         if self._child is not None:
-            give_up = self._runner.overdue if self._growing else None
-            return self._living_child(self._child).process(arguments, give_up)
+            runner, splats = self._runner, Splats in self._planned.link.ports.makes
+            return self._living_child(self._child).process(
+                arguments,
+                give_up=runner.overdue if self._growing else None,
+                pause=runner.short_of_time if self._growing and splats else None,
+            )
         assert self._stage is not None
         return iterate(self._stage.process(**arguments))
 

@@ -3,12 +3,13 @@
 The parent sends the messages of a work item and reads back the stages' results one by one; arrays
 are sent as raw buffers. A crash or a missed deadline ends the child, not the run: `restart` starts
 another one, which continues from the last snapshot. The child runs `python -m pipeline.worker <fd>
-<fd> [<module> ...]`; the second descriptor signals it to stop, and the modules are imported first.
-Both ends are the same program, so the pickles between them are trusted.
+<fd> [<module> ...]`; the second descriptor signals it to stop or pause, and the modules are
+imported first. Both ends are the same program, so the pickles between them are trusted.
 """
 
 from __future__ import annotations
 
+import ctypes
 import faulthandler
 import functools
 import gc
@@ -42,8 +43,11 @@ __all__ = ["ChildProcess", "StageBug", "stop_sources"]
 
 CHILD_GRACE_S = 5.0
 """Time for a child to close its stages, s."""
-ASK_S = 0.5
-"""Time between two checks whether a call is still worth waiting for, s."""
+ASK_S = 0.2
+"""Time between two checks whether a call is to pause, or no longer worth waiting for, s."""
+PAUSE_S = 1.5 * ASK_S
+"""Length of a pause, s. It ends by itself: a child that a signal stops could outlive its parent."""
+STOP, PAUSE = b"s", b"p"
 SNAPSHOTS = "snapshots"
 """Folder of the snapshots in the scratch folder of a stage."""
 
@@ -123,7 +127,11 @@ class ChildProcess:
             self.stop()
 
     def process(
-        self, messages: dict[str, Any], give_up: Callable[[], bool] | None = None
+        self,
+        messages: dict[str, Any],
+        *,
+        give_up: Callable[[], bool] | None = None,
+        pause: Callable[[], bool] | None = None,
     ) -> Iterator[Any]:
         """Call `process` with messages by parameter name, and yield the results.
 
@@ -131,8 +139,10 @@ class ChildProcess:
             messages: Arguments of the call.
             give_up: Asked while the call takes long. If it returns True, the call ends without
                 further results, and another process continues from the last snapshot.
+            pause: Asked as well. As long as it returns True, the child takes no CPU time, once its
+                running calls of compiled code have returned.
         """
-        yield from self._call("process", messages, give_up)
+        yield from self._call("process", messages, give_up, pause)
 
     def finish(self) -> Iterator[Any]:
         """Signal the end of the stream and yield the results."""
@@ -144,9 +154,12 @@ class ChildProcess:
         Callable from any thread and from a signal handler, even during a call.
         """
         self.stopped = True
+        self._signal(STOP)
+
+    def _signal(self, request: bytes) -> None:
         if self._worker is not None:
             with suppress(OSError):
-                self._worker.stopper.send(b"s", socket.MSG_DONTWAIT)
+                self._worker.stopper.send(request, socket.MSG_DONTWAIT)
 
     def close(self) -> None:
         """Close the stages and end the child, by force if it does not respond."""
@@ -170,7 +183,11 @@ class ChildProcess:
             worker.end()
 
     def _call(
-        self, verb: str, payload: Any, give_up: Callable[[], bool] | None = None
+        self,
+        verb: str,
+        payload: Any,
+        give_up: Callable[[], bool] | None = None,
+        pause: Callable[[], bool] | None = None,
     ) -> Iterator[Any]:
         connection = self._connection
         if connection is None:
@@ -181,12 +198,15 @@ class ChildProcess:
                 yield from self._replies(connection)
             self._busy = True
             send(connection, (verb, payload))
-            yield from self._replies(connection, give_up)
+            yield from self._replies(connection, give_up, pause)
         except (EOFError, ConnectionError, BrokenPipeError):
             raise WorkerDied(self._death_reason()) from None
 
     def _replies(
-        self, connection: Connection, give_up: Callable[[], bool] | None = None
+        self,
+        connection: Connection,
+        give_up: Callable[[], bool] | None = None,
+        pause: Callable[[], bool] | None = None,
     ) -> Iterator[Any]:
         """Yield the results of one call."""
         limit_s = self._deadline_s or math.inf
@@ -196,6 +216,9 @@ class ChildProcess:
                 if give_up is not None and give_up():
                     self.restart()
                     return
+                if pause is not None and pause():
+                    self._signal(PAUSE)
+                    since = time.monotonic()
                 if time.monotonic() - since >= limit_s:
                     self._kill()
                     raise WorkerDied(
@@ -254,7 +277,7 @@ def stop_sources() -> None:
 
 
 class _Stopping:
-    """In the child: stops the reader on the parent's request, even during a call."""
+    """In the child: stops the reader or pauses on the parent's request, even during a call."""
 
     def __init__(self, pipe: socket.socket) -> None:
         self._pipe = pipe
@@ -265,11 +288,15 @@ class _Stopping:
 
     def _listen(self) -> None:
         with suppress(OSError):
-            while self._pipe.recv(1):
-                with self._lock:
-                    self._heard = True
-                    if self._reader is not None:
-                        self._reader.stop()
+            while requests := self._pipe.recv(4096):
+                if STOP in requests:
+                    with self._lock:
+                        self._heard = True
+                        if self._reader is not None:
+                            self._reader.stop()
+                if PAUSE in requests:
+                    # Calls through PyDLL keep the GIL, so that all other threads wait.
+                    ctypes.PyDLL(None).usleep(round(1e6 * PAUSE_S))
 
     def watch(self, reader: Any) -> None:
         """Set the reader to stop on request; None for no reader."""

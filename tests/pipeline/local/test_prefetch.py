@@ -4,6 +4,8 @@ import threading
 import time
 from collections.abc import Iterator
 
+import pytest
+
 from pipeline.local.prefetch import Prefetch
 
 
@@ -23,7 +25,9 @@ def test_a_newer_item_replaces_only_one_that_may_be() -> None:
     assert [*taken, *items][-2:] == [8, 9]
 
 
-def test_the_delay_is_what_a_consumer_takes_while_others_wait() -> None:
+def test_the_delay_is_what_a_consumer_takes_while_others_wait(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     go = threading.Event()
 
     def stream() -> Iterator[int]:
@@ -31,6 +35,7 @@ def test_the_delay_is_what_a_consumer_takes_while_others_wait() -> None:
         go.wait(10)
         yield 4
 
+    monkeypatch.setattr("pipeline.local.prefetch.REMEMBERED_S", 60.0)
     items = Prefetch(stream(), 1)
     assert next(items) == 1
     time.sleep(0.5)
@@ -38,6 +43,7 @@ def test_the_delay_is_what_a_consumer_takes_while_others_wait() -> None:
     assert [next(items), next(items)] == [2, 3]
     go.set()
     assert next(items) == 4
-    # The consumer has waited itself, or has just begun.
+    assert items.delay_s >= 0.5, "it has only just caught up"
+    monkeypatch.setattr("pipeline.local.prefetch.REMEMBERED_S", 0.0)
     assert items.delay_s < 0.5
     assert list(items) == []
