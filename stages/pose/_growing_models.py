@@ -87,9 +87,10 @@ adjusted together with all others."""
 REFINED_SHARE = 0.1
 """Share by which a model grows after a loop before it is refined as a whole. Measured on a
 walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
-MEANWHILE = 0.08
+MEANWHILE = 0.04
 """Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
-takes 10 CPU ms an image, and so an eighth of a second for each new one."""
+takes 5 ms an image, and so an eighth of a second for each new one. Measured on four rooms: at most
+0.024 % of the path off while they grow, with 0.08 0.12 %."""
 MOST_COMPARED = 32
 """Number of distant keyframes that each new one is compared with."""
 
