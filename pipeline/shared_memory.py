@@ -24,8 +24,7 @@ __all__ = ["GrowingStack", "SharedMemory", "anonymous_file", "zeros"]
 
 FIRST_ROOM, FIRST_BYTES = 256, 2**28
 """Most rows and bytes that are reserved at first. The system provides only what is written, whereas
-moving 70 keyframes and their depth to larger buffers stalls a growing place for most of a second.
-"""
+moving all rows to a larger buffer stalls a growing place for 2 ms per MB."""
 MOST_BUFFERS = 4
 """Maximum number of buffers of a stack: several stages may still be using earlier states."""
 SPARE_FOR = 16

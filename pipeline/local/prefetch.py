@@ -100,8 +100,9 @@ class Prefetch(Iterator[T], Generic[T]):
     def __next__(self) -> T:
         if self._ended:
             raise StopIteration
-        now = time.monotonic()
-        self._delays = self._recent(now) + [(now, now - self._taken_at)] * self.ready
+        if self.ready:
+            now = time.monotonic()
+            self._delays = [*self._recent(now), (now, now - self._taken_at)]
         item = self._queue.get()
         self._taken_at = time.monotonic()
         if isinstance(item, _End):

@@ -357,7 +357,7 @@ class _StageRunner:
     def prepare(self) -> None:
         """Open a stage of the place and load its kernels, or start the process of the splats.
 
-        Started with the first surface, that process would delay the next ones by a second.
+        That start takes 0.7 CPU s, which the first states of the surface cannot spare.
         """
 
         def ready() -> Iterator[Any]:

@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,17 +15,27 @@ from pipeline.telemetry import SilentListener
 from tests.support.on_ray import SCRIPTED, misbehaving
 
 
+def splat_stage(film: Path, folder: Path, *options: str) -> dict[str, Any]:
+    """Follow a film as a camera whose place grows; return what the manifest says of the splats."""
+    source = Source(uri=str(film), shown="film", name="film")
+    words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
+    with misbehaving():
+        overrides = (*words, "pose.model=growing", *options)
+        config = load(file=SCRIPTED, overrides=overrides, uri=source.uri)
+        run(source, config, folder / "out", SilentListener())
+    stages = json.loads((folder / "out" / "manifest.json").read_text())["stages"]
+    (splat,) = (stage for stage in stages if stage["step"] == "splat")
+    return splat
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("passes", [3, 10**9])
 def test_splats_get_a_state_again_until_a_newer_one_waits(
     passes: int, short_film: Path, tmp_path: Path
 ) -> None:
-    source, calls = Source(uri=str(short_film), shown="film", name="film"), tmp_path / "calls.txt"
-    words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
-    words += ("pose.model=growing", "splat.model=scripted", f"splat.calls={calls}")
-    with misbehaving():
-        config = load(file=SCRIPTED, overrides=(*words, f"splat.passes={passes}"), uri=source.uri)
-        run(source, config, tmp_path / "out", SilentListener())
+    calls = tmp_path / "calls.txt"
+    words = ("splat.model=scripted", f"splat.calls={calls}", f"splat.passes={passes}")
+    splat_stage(short_film, tmp_path, *words)
     states = [int(line) for line in calls.read_text().split()]
     assert states == sorted(states)
     assert len(set(states)) > 1
@@ -37,15 +48,9 @@ def test_the_finished_place_does_not_wait_for_starved_splats(
     short_film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pipeline.local.runner.SPLAT_PATIENCE_S", 0.5)
-    source, calls = Source(uri=str(short_film), shown="film", name="film"), tmp_path / "calls.txt"
-    words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
-    words += ("pose.model=growing", "splat.model=starved", f"splat.calls={calls}")
-    with misbehaving():
-        config = load(file=SCRIPTED, overrides=words, uri=source.uri)
-        run(source, config, tmp_path / "out", SilentListener())
+    calls = tmp_path / "calls.txt"
+    splat = splat_stage(short_film, tmp_path, "splat.model=starved", f"splat.calls={calls}")
     assert len(calls.read_text().split()) == 1
-    stages = json.loads((tmp_path / "out" / "manifest.json").read_text())["stages"]
-    (splat,) = (stage for stage in stages if stage["step"] == "splat")
     assert (splat["state"], splat["losses"]) == ("made", [])
 
 
@@ -62,13 +67,8 @@ def test_splats_pause_while_a_late_place_needs_the_cores(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Prefetch, "delay_s", delay_s)
-    source, still = Source(uri=str(short_film), shown="film", name="film"), tmp_path / "still.txt"
-    words = ("decode.model=camera", "sample.model=adaptive", "sample.clip_s=0.4")
-    words += ("pose.model=growing", "splat.model=paused", f"splat.still={still}")
-    with misbehaving():
-        config = load(file=SCRIPTED, overrides=(*words, f"run.threads={cores}"), uri=source.uri)
-        run(source, config, tmp_path / "out", SilentListener())
+    still = tmp_path / "still.txt"
+    words = ("splat.model=paused", f"splat.still={still}", f"run.threads={cores}")
+    splat = splat_stage(short_film, tmp_path, *words)
     assert (float(still.read_text()) > 0.5) == paused
-    stages = json.loads((tmp_path / "out" / "manifest.json").read_text())["stages"]
-    (splat,) = (stage for stage in stages if stage["step"] == "splat")
     assert (splat["state"], splat["losses"]) == ("made", [])
