@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pipeline.cluster.connection import Cluster, joined
+from pipeline.cluster.deferred_signals import DeferredSignals
 from pipeline.cluster.fair_share import FairShare
 from pipeline.cluster.prometheus import Metrics
 from pipeline.cluster.status import StatusReporter
@@ -145,21 +146,23 @@ def run_all(
             backend.set_location(stream.dataflow.info, stream.location)
             stream.begin(shared, alone=len(runs) == 1)
         spoke = 0.0
-        while scheduler.busy:
-            cluster.liveness.check()
-            scheduler.step(STEP_S)
-            now = time.monotonic()
-            if now - spoke >= STATUS_EVERY_S:
-                spoke = now
-                scheduler.divide(*cluster.divided(quota.renew()))
-                _forward_progress(backend.progress(_long(scheduler, now)), streams)
-                status = reporter.snapshot()
-                metrics.publish(status)
-                if on_status is not None:
-                    on_status(status)
-            if end_cameras is not None and end_cameras.is_set():
-                for stream in streams:
-                    stream.end_camera()
+        with DeferredSignals() as signals:
+            while scheduler.busy:
+                signals.deliver()
+                cluster.liveness.check()
+                scheduler.step(STEP_S)
+                now = time.monotonic()
+                if now - spoke >= STATUS_EVERY_S:
+                    spoke = now
+                    scheduler.divide(*cluster.divided(quota.renew()))
+                    _forward_progress(backend.progress(_long(scheduler, now)), streams)
+                    status = reporter.snapshot()
+                    metrics.publish(status)
+                    if on_status is not None:
+                        on_status(status)
+                if end_cameras is not None and end_cameras.is_set():
+                    for stream in streams:
+                        stream.end_camera()
         return [stream.outcome for stream in streams]
     except BaseException:
         # The saved state of the stages is kept for `--resume`.

@@ -119,11 +119,10 @@ def together(
             prepared[place] = prepare(source, config, out, resume=resume)
         except Reel3dError as error:
             outcomes[place] = error
-    Recorded.hook = hook
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(runner, "Scheduler", Recorded)
+        patch.setattr(Recorded, "hook", hook)
         ends = run_all(list(prepared.values()), [SilentListener()] * len(prepared), cluster)
-    Recorded.hook = None
     outcomes |= dict(zip(prepared, ends, strict=True))
     return [outcomes[place] for place in range(len(wanted))]
 

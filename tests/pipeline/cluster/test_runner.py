@@ -340,6 +340,7 @@ def test_a_killed_driver_is_resumed(cluster: Cluster, tmp_path: Path) -> None:
             told, words_said = driver.communicate(timeout=30)
         finally:
             driver.kill()
+            driver.communicate()
         assert driver.returncode == (-how if how == signal.SIGKILL else 130), words_said
         assert "Traceback" not in words_said
         assert told == ""
@@ -354,6 +355,32 @@ def test_a_killed_driver_is_resumed(cluster: Cluster, tmp_path: Path) -> None:
     for name in ("clips.log", "flow.log"):
         found = tasks(tmp_path / name)
         assert len(found) - len(set(found)) <= 2 * workers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("signals", "at_once"), [(1, False), (2, True)])
+def test_ctrl_c_waits_for_the_end_of_a_step(
+    signals: int, at_once: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    """Raised within a step, it could leave a lock held that a thread of Ray then waits for."""
+    went_on: list[WorkerEvent] = []
+
+    def interrupt(_: Recorded, event: WorkerEvent) -> None:
+        if not went_on:
+            for _number in range(signals):
+                signal.raise_signal(signal.SIGINT)
+            went_on.append(event)
+
+    # A shell starts its background jobs with SIGINT ignored.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            together(cluster, [(film(tmp_path), tmp_path / "out")], hook=interrupt)
+        assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert bool(went_on) != at_once
+    assert Recorded.last.busy
 
 
 @pytest.mark.slow
