@@ -76,7 +76,7 @@ class Prefetch(Iterator[T], Generic[T]):
 
     def _put(self, item: T | _End) -> bool:
         while not self._stop.is_set():
-            if self._replaced is not None and not isinstance(item, _End) and self._replaced(item):
+            if self._replaceable(item):
                 self._drop_replaced()
             try:
                 self._queue.put(item, timeout=0.1)
@@ -86,11 +86,9 @@ class Prefetch(Iterator[T], Generic[T]):
         return False
 
     def _drop_replaced(self) -> None:
-        assert self._replaced is not None
         with self._queue.mutex:
             waiting = self._queue.queue
-            full = len(waiting) == self._queue.maxsize
-            if full and not isinstance(waiting[-1], _End) and self._replaced(waiting[-1]):
+            if len(waiting) == self._queue.maxsize and self._replaceable(waiting[-1]):
                 waiting.pop()
                 self._queue.not_full.notify()
 
@@ -100,7 +98,7 @@ class Prefetch(Iterator[T], Generic[T]):
     def __next__(self) -> T:
         if self._ended:
             raise StopIteration
-        if self.ready:
+        if self._outdated:
             now = time.monotonic()
             self._delays = [*self._recent(now), (now, now - self._taken_at)]
         item = self._queue.get()
@@ -120,10 +118,22 @@ class Prefetch(Iterator[T], Generic[T]):
 
     @property
     def delay_s(self) -> float:
-        """The longest that the consumer took lately while the next item waited; 0 if none did."""
+        """The longest that the consumer took lately while the next item waited; 0 if none did.
+
+        Only items that may be `replaced` count: once a stream has ended, nothing falls behind.
+        """
         now = time.monotonic()
-        waits_s = now - self._taken_at if self.ready else 0.0
+        waits_s = now - self._taken_at if self._outdated else 0.0
         return max([waits_s, *(took_s for _, took_s in self._recent(now))])
+
+    @property
+    def _outdated(self) -> bool:
+        """Whether an item that may be replaced waits."""
+        with self._queue.mutex:
+            return any(map(self._replaceable, self._queue.queue))
+
+    def _replaceable(self, item: T | _End) -> bool:
+        return self._replaced is not None and not isinstance(item, _End) and self._replaced(item)
 
     def _recent(self, now: float) -> list[tuple[float, float]]:
         return [(at, took_s) for at, took_s in self._delays if now - at < REMEMBERED_S]

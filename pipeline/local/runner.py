@@ -230,7 +230,7 @@ class LocalRunner:
         )
 
     def _delay_s(self) -> float:
-        return max((part.delay_s for part in self._place if self.live), default=0.0)
+        return max((part.delay_s for part in self._place), default=0.0)
 
     def report_of(self, planned: PlannedStage) -> Callable[[Event], None]:
         """Return the receiver of a stage's events."""

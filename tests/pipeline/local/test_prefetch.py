@@ -28,22 +28,31 @@ def test_a_newer_item_replaces_only_one_that_may_be() -> None:
 def test_the_delay_is_what_a_consumer_takes_while_others_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    go = threading.Event()
+    go = threading.Semaphore(0)
 
     def stream() -> Iterator[int]:
-        yield from (1, 2, 3)
-        go.wait(10)
-        yield 4
+        yield 1
+        for number in (2, 3):
+            go.acquire(timeout=10)
+            yield number
+
+    def send_next() -> None:
+        go.release()
+        while not items.ready:
+            time.sleep(0.01)
+        time.sleep(0.5)
 
     monkeypatch.setattr("pipeline.local.prefetch.REMEMBERED_S", 60.0)
-    items = Prefetch(stream(), 1)
+    items = Prefetch(stream(), 1, replaced=lambda number: number < 3)
     assert next(items) == 1
-    time.sleep(0.5)
+    send_next()
     assert items.delay_s >= 0.5, "the second one waits"
-    assert [next(items), next(items)] == [2, 3]
-    go.set()
-    assert next(items) == 4
+    assert next(items) == 2
     assert items.delay_s >= 0.5, "it has only just caught up"
     monkeypatch.setattr("pipeline.local.prefetch.REMEMBERED_S", 0.0)
-    assert items.delay_s < 0.5
+    send_next()
+    assert items.delay_s == 0, "the last one waits"
+    assert next(items) == 3
+    send_next()
+    assert items.delay_s == 0, "the end waits"
     assert list(items) == []
