@@ -22,6 +22,7 @@ from typing import Any
 
 from numba import config
 from numba.core import caching
+from numba.core.runtime import rtsys
 from numba.np import linalg
 
 __all__ = ["KernelCache"]
@@ -64,10 +65,15 @@ class KernelCache(caching._Cache):
         return self._levels[0].cache_path if self._levels else ""
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
-        """Return the machine code of a signature, or None."""
+        """Return the machine code of a signature, or None.
+
+        numba's own method first registers every function that it can compile. Machine code needs
+        only its runtime.
+        """
+        rtsys.initialize(target_context)
         for level in self._levels:
             try:
-                found = level.load_overload(sig, target_context)
+                found = level._load_overload(sig, target_context)
             except Exception as error:
                 # A damaged entry is recompiled and replaced.
                 log.debug("%s cannot be used: %s", level.cache_path, error)

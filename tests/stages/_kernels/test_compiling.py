@@ -98,6 +98,16 @@ def test_a_package_keeps_its_machine_code_for_other_processes(package: Package) 
     assert not list(package.user.rglob("*.nbc"))
 
 
+@pytest.mark.slow
+def test_machine_code_that_allocates_runs_without_the_compiler(package: Package) -> None:
+    source = MODULE.replace("return 2 * x", "return np.full(x, 2).sum()")
+    source += "import atexit, sys, numpy as np\n"
+    source += "atexit.register(lambda: print('numba.cpython.printimpl' in sys.modules))\n"
+    (package.path / "kernels.py").write_text(source)
+    assert said(package.start()).split() == ["0", "1", "True"]
+    assert said(package.start()).split() == ["1", "0", "False"]
+
+
 def test_copied_files_are_the_same_files(package: Package) -> None:
     package.call()
     os.utime(package.path / "kernels.py", (1, 1))
