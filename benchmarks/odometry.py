@@ -10,8 +10,14 @@ end of the stream, the CPU time for each keyframe, and the error after the final
 from __future__ import annotations
 
 import argparse
+import os
 import time
 from dataclasses import replace
+
+from pipeline.native_threads import SETTINGS
+
+# As in the command, before the libraries load: spinning threads would add half to the CPU time.
+os.environ |= {**SETTINGS, **os.environ}
 
 import numpy as np
 
