@@ -42,8 +42,8 @@ class Part:
         self.failure, self.disk_full = "", False
         self.started_ns: int | None = None
         self.code: int | None = None
-        self.made.append(self)
         (folder / ".reel3d").mkdir(parents=True)
+        self.made.append(self)
 
     def begin(self) -> None:
         self.begun = True
