@@ -98,7 +98,7 @@ class Prefetch(Iterator[T], Generic[T]):
     def __next__(self) -> T:
         if self._ended:
             raise StopIteration
-        if self._outdated:
+        if self._behind:
             now = time.monotonic()
             self._delays = [*self._recent(now), (now, now - self._taken_at)]
         item = self._queue.get()
@@ -123,12 +123,12 @@ class Prefetch(Iterator[T], Generic[T]):
         Only items that may be `replaced` count: once a stream has ended, nothing falls behind.
         """
         now = time.monotonic()
-        waits_s = now - self._taken_at if self._outdated else 0.0
+        waits_s = now - self._taken_at if self._behind else 0.0
         return max([waits_s, *(took_s for _, took_s in self._recent(now))])
 
     @property
-    def _outdated(self) -> bool:
-        """Whether an item that may be replaced waits."""
+    def _behind(self) -> bool:
+        """Whether the consumer is behind: an item that may be replaced waits."""
         with self._queue.mutex:
             return any(map(self._replaceable, self._queue.queue))
 
