@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from copy import copy
-from dataclasses import replace
+from dataclasses import astuple, replace
 from typing import Any
 
 import numpy as np
@@ -21,11 +21,18 @@ from stages.pose._adjustment import (
     CONVERGED,
     ROUGHLY_CONVERGED,
 )
-from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features, match
 from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd
+from stages.pose._initialization import (
+    FIRST,
+    INITIAL_INLIERS,
+    NEWEST,
+    Attempts,
+    Candidate,
+    initial_pairs,
+)
 from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
 from stages.pose._loops import (
@@ -60,19 +67,12 @@ pycolmap = later("pycolmap")
 
 __all__ = ["GrowingModels"]
 
-FIRST, SURE = 5, 6
-"""Numbers of keyframes without a pose from which a model is attempted: one that nothing
-contradicts, and the best one. Measured on 18 rendered films: with 6 keyframes, the focal length is
-2 % off either way, and the sixth takes 0.2 s instead of 0.7 s; the best of 5 is wrong in one film.
-"""
-AGAIN = 1.2
-"""Factor by which their number grows before it is attempted again."""
 JOINED_AGAIN = 6
 """Number of keyframes between two attempts to join places."""
 JUDGED = 4
-"""Number of pairs, those farthest apart, that must show parallax."""
-FIRST_SHARE = 0.75
-"""Share of them that it must hold."""
+"""Number of pairs of a new place, those farthest apart, that must show parallax."""
+WATCHED = 16
+"""Number of keyframes that must show that the camera moves, and not something large before it."""
 RETRIED = 10
 """Number of earlier keyframes that a new one may bring into the model."""
 LEAST_COMMON = 2
@@ -136,7 +136,7 @@ class GrowingModels:
         self._lenses = Lenses()
         self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
-        self._tried_at = self._tried_join_at = 0
+        self._attempts, self._tried_join_at = Attempts(), 0
         self._smooth = SmoothedImages()
         self._snapshot: dict[str, Any] | None = None
         self.features: list[Features] = []
@@ -219,7 +219,7 @@ class GrowingModels:
                 ]
                 for place in self._places
             ],
-            "tried": [self._tried_at, self._tried_join_at],
+            "tried": [*astuple(self._attempts), self._tried_join_at],
         }
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -235,7 +235,8 @@ class GrowingModels:
         pairs = zip(state["pairs"].tolist(), _split(*state["inliers"]), strict=True)
         self.pairs = [Pair(i=i, j=j, inliers=some.astype(np.int64)) for (i, j), some in pairs]
         self._lenses.restore(state["lenses"])
-        self._tried_at, self._tried_join_at = state["tried"]
+        *attempts, self._tried_join_at = state["tried"]
+        self._attempts = Attempts(*attempts)
         some = select(keyframes, np.isin(keyframes.index, self._index))
         self._places = [
             PlaceModel(self._model(some, rows, poses), *others)
@@ -254,7 +255,7 @@ class GrowingModels:
             self._index, self._places, now = self._index[:0], [], []
             self.features, self.pairs, self._lenses = [], [], Lenses()
             self._smooth = SmoothedImages()
-            self._tried_at = self._tried_join_at = 0
+            self._attempts, self._tried_join_at = Attempts(), 0
             new = np.arange(len(keyframes.index))
         self._index = keyframes.index
         if now != list(range(len(now))):
@@ -272,7 +273,6 @@ class GrowingModels:
             self._places = [
                 moved for place in self._places if (moved := self._moved(keyframes, place, now))
             ]
-            self._tried_at = 0
         self.features += [Features.none()] * (len(number) - len(self.features))
         return new
 
@@ -478,67 +478,75 @@ class GrowingModels:
         return max((int(place.rows.max()) for place in self._places), default=-1)
 
     def _begin(self, keyframes: Keyframes, row: int) -> bool:
-        """Begin a model of the keyframes since the last with a pose; return whether it succeeds."""
+        """Begin a model of the newest keyframes without a pose; return whether it succeeds."""
         start = self._last_posed() + 1
-        count = row + 1 - start
         # Where no state is to be seen early, the first one need not be hurried.
-        first = FIRST if self._exact else SURE
-        if count <= first:
-            self._tried_at = 0
-        if count < max(first, AGAIN * self._tried_at):
+        if row + 1 - start < (FIRST if self._exact else NEWEST):
+            self._attempts = Attempts()
             return False
-        self._tried_at = count
-        rows = np.arange(len(self._index))
-        if why_no_motion(select(keyframes, (rows >= start) & (rows <= row))):
-            return False
-        pairs = [pair for pair in self.pairs if start <= pair.i and pair.j <= row]
+        pairs = initial_pairs(self.pairs, start, row)
         widest = sorted(pairs, key=lambda pair: pair.i - pair.j)[:JUDGED]
         if not widest or self.evidence(keyframes, widest).no_parallax:
+            self._attempts = Attempts()
             return False
-        place = self._begun(keyframes, pairs, round(FIRST_SHARE * count), sure=count < SURE)
+        if not self._attempts.due():
+            return False
+        rows = np.arange(len(self._index))
+        place = None
+        recent = (rows >= max(start, row + 1 - WATCHED)) & (rows <= row)
+        if not why_no_motion(select(keyframes, recent)):
+            place = self._begun(keyframes, pairs, range(max(start, row + 1 - NEWEST), row + 1))
         if place is None:
+            self._attempts.fail()
             return False
+        self._lenses.update(place.model)
+        self._extend_back(place, keyframes, start, row)
         views = views_from(place.model, keyframes, scale="arbitrary", normalize=True)
         place.move_to(views.T_world_camera)
         self._places.append(place)
-        self._lenses.update(place.model)
         self._tried_join_at = 0
         return True
 
-    def _begun(
-        self, keyframes: Keyframes, pairs: list[Pair], least: int, *, sure: bool
-    ) -> PlaceModel | None:
-        """Return a place of at least so many images; None if there is none.
-
-        If it must be `sure`, only one that the matches do not contradict.
+    def _begun(self, keyframes: Keyframes, pairs: list[Pair], rows: range) -> PlaceModel | None:
+        """Return a place that lacks at most one of some keyframes; None if there is none.
 
         Where the camera walks ahead and turns, a wrong focal length to begin with may lead to a
         wrong model that fits nearly as well, and that no later image joins. So others are tried if
-        the matches contradict the first model.
+        the matches contradict the model, from the second attempt on.
         """
         known = keyframes.intrinsics is not None or bool(self._places)
-        found: dict[float, PlaceModel] = {}
-        for guess in FOCAL_GUESSES[: 1 if known or sure else None]:
+        found: list[Candidate] = []
+        for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
             models = map_incrementally(
                 fill_database(self.features, self._lenses.of(keyframes, guess), pairs),
                 seed=self._seed,
                 refine_intrinsics=self._refines,
                 init_min_tri_angle_deg=self._angle_deg,
-                init_min_num_inliers=60,
+                init_min_num_inliers=INITIAL_INLIERS,
                 registered=lambda: None,
                 refine_distortion=False,
             )
-            if models and models[0].num_reg_images() >= least:
-                place = PlaceModel(models[0], models[0].num_reg_images())
-                self._converge(place, keyframes)
-                if not place.model.num_points3D():
-                    # They have all ended up behind the cameras.
-                    continue
-                verdict = agreement(posed_features(place.model), pairs)
-                if not verdict.doubtful:
+            place = PlaceModel(models[0], models[0].num_reg_images()) if models else None
+            if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
+                continue
+            self._converge(place, keyframes)
+            if place.model.num_points3D() >= INITIAL_INLIERS:
+                found.append(Candidate.of(place, pairs, known_lens=known))
+                if found[-1].convincing:
                     return place
-                found[verdict.error_px] = place
-        return found[min(found)] if found and not sure else None
+        return self._attempts.best_of(found)
+
+    def _extend_back(self, place: PlaceModel, keyframes: Keyframes, start: int, row: int) -> None:
+        """Add the keyframes from `start` that a new place lacks, backwards, as far as they fit."""
+        missing = sorted(set(range(start, row)) - set(place.rows.tolist()), reverse=True)
+        if not missing:
+            return
+        pairs = [pair for pair in self._pairs_until(row) if pair.i >= start]
+        mapper = self._mapper(place, keyframes, pairs)
+        for other in missing:
+            if not mapper.register(other + 1):
+                break
+        mapper.close()
 
     def _join(self, keyframes: Keyframes, row: int) -> None:
         """Join the place where the camera is with another one that matches, if they are one."""

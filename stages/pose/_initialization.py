@@ -1,0 +1,118 @@
+"""When a new place is attempted, from which keyframes, and whether its first model is good enough.
+
+Only the newest keyframes are used: those before may be many and useless, as after a look around on
+the spot. COLMAP returns a model for nearly any of them. A wrong one has small errors as well, since
+it only keeps the matches that fit; so the test is how many it keeps.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+
+from stages.pose._agreement import PosedFeatures, agreement, posed_features
+from stages.pose._matching import Pair
+from stages.pose._place_model import PlaceModel
+
+__all__ = ["FIRST", "INITIAL_INLIERS", "NEWEST", "Attempts", "Candidate", "initial_pairs"]
+
+FIRST, NEWEST = 5, 6
+"""Numbers of keyframes without a pose from which a model is attempted, and that later attempts use.
+Measured on 18 rendered films: with 6 keyframes, the focal length is 2 % off either way, and the
+sixth takes 0.2 s instead of 0.7 s; the best model of 5 is wrong in one film."""
+INITIAL_INLIERS = 60
+"""Minimum number of matches of its initial pair, and of its points."""
+ENOUGH_EXPLAINED = 0.5
+"""Share of the matches that it is to explain."""
+AS_MANY = 0.1
+"""Difference of such shares up to which the model with the smaller errors is the better one."""
+USUAL_FOCAL = (0.4, 2.5)
+"""Range of focal length over longer side, 103 to 23 degrees of view, outside which others are tried
+first. A wall seen while walking sideways also fits a telephoto lens."""
+PATIENCE = 4
+"""Number of failed attempts from which a smaller share will do, as where most of the scene is too
+distant for points. Further attempts are less frequent."""
+LONGEST_WAIT = 8
+"""Largest number of keyframes between two attempts."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Candidate:
+    """A first model, and how well it fits."""
+
+    place: PlaceModel
+    explained: float
+    """Share of the matches that became points."""
+    error_px: float
+    """Median residual; infinite if there are too few to tell."""
+    convincing: bool
+    """Whether it needs no comparison with others."""
+
+    @classmethod
+    def of(cls, place: PlaceModel, pairs: list[Pair], *, known_lens: bool) -> Self:
+        """Compare a model with the matches that it was made from."""
+        posed = posed_features(place.model)
+        verdict, explained = agreement(posed, pairs), _explained_share(posed, pairs)
+        usual = known_lens or USUAL_FOCAL[0] <= verdict.focal_px / verdict.side_px <= USUAL_FOCAL[1]
+        return cls(
+            place=place,
+            explained=explained,
+            error_px=verdict.error_px or np.inf,
+            convincing=usual and explained >= ENOUGH_EXPLAINED and not verdict.doubtful,
+        )
+
+
+@dataclass(slots=True)
+class Attempts:
+    """Failed attempts at a place, since the keyframes last showed no parallax."""
+
+    failed: int = 0
+    skipped: int = 0
+    """Number of keyframes since the last one."""
+
+    def due(self) -> bool:
+        """Count a keyframe; return whether to attempt a model with it."""
+        self.skipped += 1
+        return self.skipped >= min(self.failed - PATIENCE, LONGEST_WAIT)
+
+    def fail(self) -> None:
+        """Count a failed attempt."""
+        self.failed, self.skipped = self.failed + 1, 0
+
+    def best_of(self, candidates: list[Candidate]) -> PlaceModel | None:
+        """Return the best of some models that do not convince; None to wait for more keyframes."""
+        if not self.failed or not candidates:
+            return None
+        most = max(one.explained for one in candidates)
+        if most < ENOUGH_EXPLAINED and self.failed < PATIENCE:
+            return None
+        alike = [one for one in candidates if one.explained >= most - AS_MANY]
+        return min(alike, key=lambda one: (one.error_px, -one.explained)).place
+
+
+def initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:
+    """Return the pairs to begin a model with, among the keyframes from `start` to `row`.
+
+    They are those of the newest keyframes, and of earlier ones that share much with the last: where
+    the camera is slow, only these are far enough from it.
+    """
+    rows = {pair.i for pair in pairs if pair.j == row and len(pair.inliers) >= INITIAL_INLIERS}
+    rows.update(range(row + 1 - NEWEST, row + 1))
+    return [pair for pair in pairs if pair.i >= start and pair.i in rows and pair.j in rows]
+
+
+def _explained_share(posed: PosedFeatures, pairs: list[Pair]) -> float:
+    """Return the share of the matches whose two features observe the same point of a model.
+
+    Neighbors do not count: much of what only they match is seen at too small an angle.
+    """
+    point = dict(zip(posed.keyframe.tolist(), posed.point, strict=True))
+    apart = [pair for pair in pairs if pair.j - pair.i > 1] or pairs
+    explained = 0
+    for pair in apart:
+        if pair.i in point and pair.j in point:
+            one, other = point[pair.i][pair.inliers[:, 0]], point[pair.j][pair.inliers[:, 1]]
+            explained += np.count_nonzero((one >= 0) & (one == other))
+    return int(explained) / sum(len(pair.inliers) for pair in apart)
