@@ -21,6 +21,7 @@ from stages.pose._adjustment import (
     CONVERGED,
     ROUGHLY_CONVERGED,
 )
+from stages.pose._agreement import NEAR
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features, match
@@ -41,6 +42,7 @@ from stages.pose._loops import (
     drifted_loop,
     early_end,
     end_times,
+    jumps,
     plausible,
     returns_to,
     too_short,
@@ -360,11 +362,11 @@ class GrowingModels:
         goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
         if not (goes_on or closed or self._returns_to(copy(place.model), keyframes, pairs, row)):
             return False
-        mapper = self._mapper(place, keyframes, pairs)
-        young = self._exact and count < YOUNG
-        if not mapper.register(row + 1, adjust=not young):
-            mapper.close()
+        mapper = self._located(place, keyframes, pairs, row)
+        if mapper is None:
             return False
+        young = self._exact and count < YOUNG
+        mapper.extend(row + 1, adjust=not young)
         posed = {one for some in self._places for one in some.rows.tolist()}
         for other in sorted(self._partners(row)):
             if other not in posed and row - RETRIED <= other < row:
@@ -380,6 +382,27 @@ class GrowingModels:
         if self._exact:
             self._settle(place, keyframes)
         return True
+
+    def _located(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> Mapper | None:
+        """Give a keyframe a pose; return the mapper that did, or None if there is none.
+
+        Where few points are in view, more may match something else that looks the same. A pose
+        that jumps there is found again, from the nearest keyframes alone.
+        """
+        mapper = self._mapper(place, keyframes, pairs)
+        if not mapper.locate(row + 1):
+            mapper.close()
+            return None
+        distant = {p.i for p in pairs if p.j == row and row - p.i > NEAR}
+        if not (distant and jumps(place.model, pairs, row)):
+            return mapper
+        mapper.close()
+        place.model.deregister_frame(row + 1)
+        self.pairs = [p for p in self.pairs if p.j != row or p.i not in distant]
+        pairs = [p for p in pairs if p.j != row or p.i not in distant]
+        return self._located(place, keyframes, pairs, row)
 
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop that drift explains and the images confirm; return True if closed."""

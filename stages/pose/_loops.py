@@ -15,8 +15,10 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert, rotation_angle_deg
+from stages.pose._epipolar import essential, sampson
 from stages.pose._mapping import POSE_ERROR_PX, POSE_INLIERS, Mapper
 from stages.pose._matching import Pair
+from stages.pose._model_arrays import poses_of
 from stages.pose._pose_graph import Loop
 from stages.pose._same_place import shows_another_place
 
@@ -28,6 +30,7 @@ __all__ = [
     "drifted_loop",
     "early_end",
     "end_times",
+    "jumps",
     "plausible",
     "returns_to",
     "too_short",
@@ -49,6 +52,8 @@ a row: 1 to 2."""
 LONG = 60
 """Number of images around a loop below which less drift is possible, in proportion. Otherwise
 a pattern that repeats itself would shift a short way by its period."""
+COMPARED = 40
+"""Approximate number of matches that a pose is compared with."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -123,6 +128,25 @@ def drifted_loop(
         T_world_camera=early.T_world_camera,
         scale=float(np.median(ratio)) if tracked and len(ratio) >= LEAST_COMMON else None,
     )
+
+
+def jumps(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> bool:
+    """Return whether the pose of a keyframe contradicts its matches with the one before.
+
+    These need no points, so they also tell where the camera has turned on the spot.
+    """
+    pair = next((pair for pair in pairs if (pair.i, pair.j) == (row - 1, row)), None)
+    if pair is None or row not in model.reg_image_ids():
+        return False
+    images = model.image(row), model.image(row + 1)
+    spread = pair.inliers[:: max(1, len(pair.inliers) // COMPARED)]
+    rays = [
+        image.camera.cam_from_img(np.array([image.point2D(k).xy for k in keypoints.tolist()]))
+        for image, keypoints in zip(images, spread.T, strict=True)
+    ]
+    before, now = poses_of(images)
+    distance = np.median(sampson(essential(now @ invert(before)), *rays))
+    return bool(distance * images[1].camera.mean_focal_length() > POSE_ERROR_PX)
 
 
 def plausible(model: pycolmap.Reconstruction, loop: Loop) -> bool:

@@ -205,14 +205,19 @@ class Mapper:
         """Add the pose of an image, without new points; return whether that was possible."""
         return self._mapper.register_next_image(self._mapping, image_id)
 
-    def register(self, image_id: int, *, adjust: bool = True) -> bool:
-        """Add an image; return whether that was possible.
+    def register(self, image_id: int) -> bool:
+        """Add an image with its new points; return whether that was possible."""
+        posed = self.locate(image_id)
+        if posed:
+            self.extend(image_id)
+        return posed
+
+    def extend(self, image_id: int, *, adjust: bool = True) -> None:
+        """Add the new points of an image that has a pose.
 
         With `adjust`, its surroundings are refined; otherwise the caller refines the whole model.
         """
         mapper, options = self._mapper, self._options
-        if not self.locate(image_id):
-            return False
         mapper.triangulate_image(self._triangulation, image_id)
         if adjust:
             self._triangulated()
@@ -231,7 +236,6 @@ class Mapper:
             self._triangulated()
         # What follows must not depend on how many images are added with one mapper.
         mapper.clear_modified_points3D()
-        return True
 
     def refine(self) -> None:
         """Refine all images together, for example after a loop."""

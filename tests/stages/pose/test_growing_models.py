@@ -11,15 +11,21 @@ import pytest
 from pipeline.contract import Context, Keyframes, Views
 from stages._geometry.transforms import invert
 from stages.pose import colmap
+from stages.pose._features import Features
 from stages.pose._growing_models import GrowingModels
+from stages.pose._initialization import LONGEST_WAIT, PATIENCE, Attempts, Candidate
+from stages.pose._matching import Pair
+from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import Truth, arc, loop, trajectory_error
+from tests.support.scenes.films import film as film_of
 from tests.support.scenes.misleading import Scene
+from tests.support.scenes.paths import Segment
 from tests.support.scenes.rooms_in_a_row import rooms_in_a_row, walk
 from tests.support.scenes.shading import shade
 from tests.support.scenes.shared_things import HALF_M, film_with
-from tests.support.scenes.staged import Staged
+from tests.support.scenes.staged import Staged, staged
 
 VIEWS = 36
 
@@ -191,3 +197,69 @@ def test_a_place_goes_on_behind_a_door(rooms: Scene) -> None:
     assert len(models.all) == 1
     assert len(poses(models)) == len(truth)
     assert trajectory_error(poses(models), truth).percent < 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [20, 23])
+def test_a_place_begins_soon_after_a_look_around(seed: int) -> None:
+    """The 14 keyframes on the spot give no place of their own, and do not delay the real one."""
+    moves = [Segment("pan-left", 4.5, 2.2), Segment("truck-right", 3.5, 0.7)]
+    whole = staged(film_of(moves, seed))
+    frames = [*range(0, 180, 10)]
+    shown = [shade(whole.scene.solids, whole.scene.atlas, whole.camera(i)) for i in frames]
+    models = GrowingModels(
+        features=600, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
+    )
+    models.add(keyframes_with(np.stack(shown)))
+    (model,) = models.all
+    assert model.num_points3D() > 300
+    assert model.cameras[1].params[0] == pytest.approx(whole.K[0, 0, 0], rel=0.01)
+    # Also keyframes of the turn that came before those that it began with.
+    assert model.num_reg_images() >= 9
+    assert models.lost == 0
+
+
+def test_a_model_of_few_matches_is_taken_only_after_several_attempts() -> None:
+    def candidate(explained: float, error_px: float) -> Candidate:
+        place = PlaceModel(pycolmap.Reconstruction(), round(100 * explained))
+        return Candidate(place=place, explained=explained, error_px=error_px, convincing=False)
+
+    poor, exact, rough = candidate(0.3, 0.01), candidate(0.85, 0.1), candidate(0.9, 0.3)
+    assert Attempts(failed=0).best_of([exact]) is None
+    assert Attempts(failed=1).best_of([poor, rough, exact]) is exact.place
+    assert Attempts(failed=1).best_of([poor]) is None
+    assert Attempts(failed=PATIENCE).best_of([poor]) is poor.place
+
+
+def test_attempts_that_keep_failing_become_rare_but_do_not_end() -> None:
+    attempts, at = Attempts(), []
+    for row in range(100):
+        if attempts.due():
+            attempts.fail()
+            at.append(row)
+    assert at[:5] == [0, 1, 2, 3, 4]
+    assert np.diff(at)[-5:].tolist() == [LONGEST_WAIT] * 5
+
+
+def test_a_keyframe_does_not_jump_to_what_looks_the_same(keyframes: Keyframes) -> None:
+    """The newest keyframe has more matches with points of the first than with the last."""
+    models = grown(some_of(keyframes, range(8)))
+    right = poses(grown(some_of(keyframes, range(9))))[8]
+    match = models._match
+
+    def with_a_twin(shown: Keyframes, new: np.ndarray) -> None:
+        match(shown, new)
+        own, twin = models.features[8], models.features[2]
+        models.features[8] = Features(
+            xy=np.vstack([own.xy, twin.xy]),
+            descriptors=np.vstack([own.descriptors, twin.descriptors]),
+        )
+        rows = np.arange(len(twin))
+        models.pairs = [pair for pair in models.pairs if pair.j < 8 or pair.i == 7]
+        models.pairs.append(Pair(i=2, j=8, inliers=np.column_stack([rows, len(own) + rows])))
+
+    models._match = with_a_twin
+    models.add(some_of(keyframes, range(9)))
+    found = poses(models)
+    step = np.linalg.norm(found[7, :3, 3] - found[6, :3, 3])
+    assert np.linalg.norm(found[8, :3, 3] - right[:3, 3]) < 0.2 * step

@@ -1,0 +1,187 @@
+"""Poses of a live camera in many rooms: how often a place is late, split or wrong.
+
+    python -m benchmarks.walks [--rooms 12] [--results FILE] [--only KIND ...]
+
+The other benchmarks of growing places have one room for each kind of motion, and their options were
+chosen on those. Here each kind is filmed in other rooms. Every tenth frame of 30 a second is a
+keyframe, compressed as JPEG, and they arrive one by one with the options of preset live.
+
+A place is wrong if, in its last state, its focal length is off by more than 5 % or its trajectory
+by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from pipeline.native_threads import SETTINGS
+
+# As in the command, before the libraries load.
+os.environ |= {**SETTINGS, **os.environ}
+
+import cv2
+import numpy as np
+
+from benchmarks.continued import measured
+from pipeline.contract import Context, Keyframes, Views
+from stages.pose import odometry
+from stages.pose._places import select
+from tests.support.scenes import trajectory_error
+from tests.support.scenes.films import around, film
+from tests.support.scenes.paths import Segment
+from tests.support.scenes.rooms_in_a_row import AGAIN, BACK, THERE, rooms_in_a_row, walk
+from tests.support.scenes.staged import Staged, staged
+
+FIRST_SEED = 20
+EVERY = 10
+JPEG_QUALITY = 80
+WRONG_FOCAL, WRONG_PERCENT = 0.05, 1.0
+
+LOOK_AROUND = Segment("pan-left", 4.5, 2.2)
+"""136 degrees, twice the field of view."""
+SIDEWAYS = Segment("truck-right", 3.5, 0.7)
+
+
+def _moves(*segments: Segment, jitter: float = 1.0) -> Callable[[int], Staged]:
+    return lambda seed: staged(film(segments, seed, jitter=jitter))
+
+
+def _four_rooms(seed: int) -> Staged:
+    rooms = rooms_in_a_row(range(4 * seed, 4 * seed + 4))
+    return Staged(path=walk((*THERE, *BACK, *AGAIN), seed), scene=rooms)
+
+
+KINDS: dict[str, Callable[[int], Staged]] = {
+    "sideways": _moves(Segment("truck-left", 3.0)),
+    "shaken": _moves(Segment("truck-left", 3.0), jitter=12.0),
+    "ahead": _moves(Segment("dolly-in", 3.0, 0.7)),
+    "turn, walk": _moves(Segment("pan-left", 1.5), SIDEWAYS),
+    "look around, walk": _moves(LOOK_AROUND, SIDEWAYS),
+    "walk, look around, walk": _moves(Segment("truck-left", 2.5, 0.7), LOOK_AROUND, SIDEWAYS),
+    "loop": lambda seed: staged(around(seed, seconds=15, length_m=13.5)),
+    "four rooms": _four_rooms,
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Case:
+    """A kind of motion, and the seed of its rooms."""
+
+    kind: str
+    name: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Result:
+    """What was passed on while the camera ran."""
+
+    kind: str
+    name: str
+    keyframes: int
+    first: int
+    """Number of keyframes when the first place was passed on; 0 if none was."""
+    places: list[tuple[int, float, float]]
+    """Last state of each: keyframes, relative error of the focal length, trajectory error in %."""
+    cpu_s: float
+
+    @property
+    def wrong(self) -> bool:
+        """Whether any place is wrong."""
+        return any(focal > WRONG_FOCAL or off > WRONG_PERCENT for _, focal, off in self.places)
+
+
+def keyframes_of(whole: Staged) -> tuple[Keyframes, Staged]:
+    """Return the keyframes of a film, and the film of only these."""
+    every, path = slice(None, None, EVERY), whole.path
+    path = replace(
+        path,
+        pts_ns=path.pts_ns[every],
+        T_world_camera=path.T_world_camera[every],
+        focal_px=path.focal_px[every],
+    )
+    some = replace(whole, path=path)
+    quality = [cv2.IMWRITE_JPEG_QUALITY, JPEG_QUALITY]
+    coded = [cv2.imencode(".jpg", image, quality)[1] for image in some.images]
+    keyframes = Keyframes(
+        images=np.stack([cv2.imdecode(one, cv2.IMREAD_COLOR) for one in coded]),
+        pts_ns=some.pts_ns,
+        index=np.arange(len(some)),
+        sharpness=np.ones(len(some), np.float32),
+        shot=np.zeros(len(some), np.int32),
+        growing=True,
+    )
+    return keyframes, some
+
+
+def measure(case: Case) -> Result:
+    """Follow a film."""
+    keyframes, truth = keyframes_of(KINDS[case.kind](int(case.name)))
+    stage = odometry.Model(odometry.Config(growth=1))
+    stage.open(Context(threads=1))
+    first, places, cpu_s = 0, list[Views](), 0.0
+    for count in range(2, len(truth) + 1):
+        some = select(keyframes, keyframes.index < count)
+        start_s = time.process_time()
+        views = stage.process(some)
+        cpu_s += time.process_time() - start_s
+        if isinstance(views, Views):
+            first = first or count
+            places = [one for one in places if not np.isin(one.index, views.index).any()] + [views]
+    scores = [
+        (
+            len(views.index),
+            abs(float(views.intrinsics[0, 0, 0] / truth.K[0, 0, 0]) - 1),
+            trajectory_error(views.T_world_camera, truth.T_world_camera[views.index]).percent,
+        )
+        for views in places
+    ]
+    return Result(
+        kind=case.kind,
+        name=case.name,
+        keyframes=len(truth),
+        first=first,
+        places=scores,
+        cpu_s=cpu_s,
+    )
+
+
+def row(kind: str, results: list[Result]) -> str:
+    """Return the row of a kind of motion."""
+    placed = [one for one in results if one.places]
+    first = [one.first for one in placed] or [np.nan]
+    errors = [max(off for _, _, off in one.places) for one in placed] or [np.nan]
+    posed = sum(size for one in placed for size, _, _ in one.places)
+    keyframes = sum(one.keyframes for one in results)
+    cells = [kind, len(results), len(results) - len(placed)]
+    cells += [sum(len(one.places) > 1 for one in placed), sum(one.wrong for one in placed)]
+    cells += [f"{np.median(first):.0f}, {max(first)}", f"{100 * posed / keyframes:.0f} %"]
+    cells += [f"{np.median(errors):.3f}, {max(errors):.3f}"]
+    cells += [f"{sum(one.cpu_s for one in results) / keyframes:.2f}"]
+    return f"| {' | '.join(map(str, cells))} |"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--rooms", type=int, default=12)
+    parser.add_argument("--results", type=Path, default=Path("walks.jsonl"))
+    parser.add_argument("--only", nargs="*", choices=list(KINDS), default=list(KINDS))
+    arguments = parser.parse_args()
+    seeds = range(FIRST_SEED, FIRST_SEED + arguments.rooms)
+    cases = [Case(kind=kind, name=str(seed)) for kind in arguments.only for seed in seeds]
+    results = measured(arguments.results, Result, cases, measure)
+    print(
+        "| motion | films | no place | several places | wrong | keyframes until a place: median, "
+        "most | posed | error %: median, most | CPU s a keyframe |"
+    )
+    print("|---" * 9 + "|")
+    for kind in arguments.only:
+        print(row(kind, [one for one in results if one.kind == kind]))
+
+
+if __name__ == "__main__":
+    main()
