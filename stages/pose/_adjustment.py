@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from pipeline.contract import Keyframes
+from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._cameras import cameras_for
 from stages.pose._refinement import refine_observations
@@ -51,6 +51,10 @@ STEADY = 3e-6
 """Relative change of the parameters per iteration below which the adjustment of a growing model
 ends as well. Measured on a rendered tour: 21 instead of 35 iterations, and poses that differ by
 0.0005 % of the path. At 1e-5, the focal length of a sideways walk is 0.4 % farther off."""
+LEAST_BASELINE = 0.15
+"""Distance of the first two cameras, as a share of the long steps of the path, from which it is
+held to keep the scale, as by COLMAP. After a turn on the spot it is noise, and holding it can
+collapse the model: the scale is then left free, and restored afterwards."""
 ROUGH_STEPS = 5
 """Number of iterations before the errors are measured."""
 CONTRADICTION = 1.002
@@ -156,11 +160,27 @@ def solve(
     options.ceres.solver_options.function_tolerance = converged
     options.ceres.solver_options.parameter_tolerance = steady
     everything = pycolmap.BundleAdjustmentConfig()
-    for image_id in sorted(model.reg_image_ids()):
-        everything.add_image(image_id)
-    everything.fix_gauge(pycolmap.BundleAdjustmentGauge.TWO_CAMS_FROM_WORLD)
+    images = [model.image(image_id) for image_id in sorted(model.reg_image_ids())]
+    for image in images:
+        everything.add_image(image.image_id)
+    steps_before = _steps(images)
+    fixes_scale = steps_before[0] >= LEAST_BASELINE * np.quantile(steps_before, 0.9)
+    if fixes_scale:
+        everything.fix_gauge(pycolmap.BundleAdjustmentGauge.TWO_CAMS_FROM_WORLD)
+    else:
+        everything.set_constant_rig_from_world_pose(images[0].frame_id)
     summary = pycolmap.create_default_ceres_bundle_adjuster(options, everything, model).solve()
+    if not fixes_scale:
+        scale = steps_before.sum() / _steps(images).sum()
+        shift = (1 - scale) * images[0].projection_center()
+        model.transform(pycolmap.Sim3d(scale, pycolmap.Rotation3d(), shift))
     # The loss does not keep points in front of the cameras.
     pycolmap.ObservationManager(model).filter_observations_with_negative_depth()
     model.update_point_3d_errors()
     return float(summary.ceres_summary.final_cost)
+
+
+def _steps(images: list[pycolmap.Image]) -> Array:
+    """Return the distance of each camera from the next, float64 [V - 1]."""
+    centers = np.array([image.projection_center() for image in images])
+    return np.linalg.norm(np.diff(centers, axis=0), axis=1)

@@ -196,6 +196,25 @@ def test_a_lens_that_the_mapper_would_refuse_is_not_kept() -> None:
     assert place.model.cameras[1].params[3] == 0
 
 
+def test_two_first_cameras_on_one_spot_do_not_determine_the_scale() -> None:
+    model = synthetic()
+    first, second = model.image(1), model.image(2)
+
+    def put_second(offset: float) -> None:
+        rotation = first.cam_from_world().rotation
+        center = first.projection_center() + offset
+        second.frame.rig_from_world = pycolmap.Rigid3d(rotation, -(rotation * center))
+
+    put_second(1e-3)
+    for seen in second.points2D:
+        if seen.has_point3D():
+            seen.xy = second.project_point(model.point3D(seen.point3D_id).xyz)
+    true = model.image(8).projection_center()
+    put_second(-1e-3)
+    assert solve(model, refine_intrinsics=False) < 1e-6
+    assert np.allclose(model.image(8).projection_center(), true, atol=0.01)
+
+
 def test_a_model_without_points_has_no_loss() -> None:
     """An adjustment may move all points of a first model behind its cameras."""
     model = synthetic()
