@@ -31,7 +31,7 @@ from stages.pose._initialization import (
     INITIAL_INLIERS,
     NEWEST,
     Attempts,
-    Candidate,
+    InitialModel,
     initial_pairs,
 )
 from stages.pose._joining import common_world
@@ -538,7 +538,7 @@ class GrowingModels:
         the matches contradict the model, from the second attempt on.
         """
         known = keyframes.intrinsics is not None or bool(self._places)
-        found: list[Candidate] = []
+        found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
             models = map_incrementally(
                 fill_database(self.features, self._lenses.of(keyframes, guess), pairs),
@@ -554,7 +554,7 @@ class GrowingModels:
                 continue
             self._converge(place, keyframes)
             if place.model.num_points3D() >= INITIAL_INLIERS:
-                found.append(Candidate.of(place, pairs, known_lens=known))
+                found.append(InitialModel.of(place, pairs, known_lens=known))
                 if found[-1].convincing:
                     return place
         return self._attempts.best_of(found)

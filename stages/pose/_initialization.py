@@ -16,7 +16,7 @@ from stages.pose._agreement import PosedFeatures, agreement, posed_features
 from stages.pose._matching import Pair
 from stages.pose._place_model import PlaceModel
 
-__all__ = ["FIRST", "INITIAL_INLIERS", "NEWEST", "Attempts", "Candidate", "initial_pairs"]
+__all__ = ["FIRST", "INITIAL_INLIERS", "NEWEST", "Attempts", "InitialModel", "initial_pairs"]
 
 FIRST, NEWEST = 5, 6
 """Numbers of keyframes without a pose from which a model is attempted, and that later attempts use.
@@ -39,7 +39,7 @@ LONGEST_WAIT = 8
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Candidate:
+class InitialModel:
     """A first model, and how well it fits."""
 
     place: PlaceModel
@@ -81,7 +81,7 @@ class Attempts:
         """Count a failed attempt."""
         self.failed, self.skipped = self.failed + 1, 0
 
-    def best_of(self, candidates: list[Candidate]) -> PlaceModel | None:
+    def best_of(self, candidates: list[InitialModel]) -> PlaceModel | None:
         """Return the best of some models that do not convince; None to wait for more keyframes."""
         if not self.failed or not candidates:
             return None
