@@ -10,7 +10,14 @@ from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence
 from stages.pose._static_camera import STATIC_SHARE, static_share
 
-__all__ = ["left_out", "listed", "why_no_model", "why_no_motion", "why_nothing_to_map"]
+__all__ = [
+    "enough_views",
+    "left_out",
+    "listed",
+    "why_no_model",
+    "why_no_motion",
+    "why_nothing_to_map",
+]
 
 MIN_VIEWS = 3
 MIN_FEATURES = 60
@@ -21,6 +28,11 @@ FLAT = 12.0
 """Standard deviation of the gray values below which an image has almost no content."""
 WHOLE = 10
 """Number of views from which a model is accepted, however many keyframes it lacks."""
+
+
+def enough_views(views: int, count: int) -> bool:
+    """Return whether a model of so many views is accepted for `count` keyframes."""
+    return views >= max(MIN_VIEWS, min(WHOLE, count / 2))
 
 
 def why_no_motion(keyframes: Keyframes) -> str:
@@ -67,7 +79,7 @@ def why_no_model(
     count = len(keyframes.index)
     side = max(keyframes.images.shape[1:3])
     joined = _largest_group(count, pairs)
-    if joined < max(MIN_VIEWS, count / 4):
+    if views < WHOLE and joined < max(MIN_VIEWS, count / 4):
         return (
             f"too little overlap: at most {joined} of {count} keyframes show the same place "
             f"({len(pairs)} pairs match): move the camera slower, or give more frames (sample.fps)"
@@ -80,7 +92,7 @@ def why_no_model(
             f"{evidence.residual_px:.1f} px of it rotation or zoom)"
         )
         return f"no parallax: {how}; reconstruction needs a camera that moves sideways"
-    if views < MIN_VIEWS or (views < WHOLE and views < count / 2):
+    if not enough_views(views, count):
         return (
             f"too little overlap: only {views} of {count} keyframes could be posed together "
             f"({joined} are connected by matches): move the camera slower, or give more frames "

@@ -37,6 +37,13 @@ MOST_FEATURES = 90_000
 """Number of features of all keyframes together up to which there are more, to bound the time."""
 MOST_MASKED = 0.75
 """Masked share of an image up to which more features are extracted to make up for it."""
+LARGE_PX = 480
+"""Longer side of images from which features of a growing place are extracted at a smaller size."""
+SCALE = 0.5
+"""That size. Measured on a rendered arc and a loop at 640x360: 0.2 CPU s for a keyframe and a
+trajectory error of 0.04 % of the path, 0.35 and 0.02 % at full size; after the final refinement
+0.007 and 0.004 %. Such features are twice as large, and so are the patches that refine them.
+Measured on 11 beginnings of rendered films: focal lengths 0.28 instead of 0.46 % off."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -164,3 +171,8 @@ def drop_invalid(keyframes: Keyframes, features: list[Features]) -> list[Feature
             some = replace(some, xy=some.xy[rows], descriptors=some.descriptors[rows])
         result.append(some)
     return result
+
+
+def quick_scale(keyframes: Keyframes) -> float:
+    """Return the size at which features of a growing place are extracted, as a share."""
+    return SCALE if max(keyframes.images.shape[1:3]) >= LARGE_PX else 1

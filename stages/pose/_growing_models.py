@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from copy import copy
 from dataclasses import astuple, replace
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 
@@ -25,7 +25,7 @@ from stages.pose._agreement import NEAR
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features, match
-from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd
+from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd, quick_scale
 from stages.pose._initialization import (
     FIRST,
     INITIAL_INLIERS,
@@ -95,14 +95,6 @@ takes 5 ms an image, and so an eighth of a second for each new one. Measured on 
 0.024 % of the path off while they grow, with 0.08 0.12 %."""
 MOST_COMPARED = 32
 """Number of distant keyframes that each new one is compared with."""
-
-LARGE_PX = 480
-"""Longer side of images from which features are extracted at a smaller size."""
-SCALE = 0.5
-"""That size. Measured on a rendered arc and a loop at 640x360: 0.2 CPU s for a keyframe and a
-trajectory error of 0.04 % of the path, 0.35 and 0.02 % at full size; after the final refinement
-0.007 and 0.004 %. Such features are twice as large, and so are the patches that refine them.
-Measured on 11 beginnings of rendered films: focal lengths 0.28 instead of 0.46 % off."""
 
 
 class GrowingModels:
@@ -191,6 +183,12 @@ class GrowingModels:
         for place in self._places:
             self._refine(place, keyframes, len(self._index) - 1)
             self._converge(place, keyframes)
+
+    def of(self, keyframes: Keyframes) -> Self:
+        """Return what is known about some of the keyframes, after the end of the stream."""
+        some = copy(self)
+        some._take_over(keyframes)
+        return some
 
     def evidence(self, keyframes: Keyframes, pairs: list[Pair] | None = None) -> ParallaxEvidence:
         """Return the evidence of parallax among all matches, or some of them."""
@@ -299,7 +297,7 @@ class GrowingModels:
 
     def _match(self, keyframes: Keyframes, new: Array) -> None:
         """Match new keyframes to their neighbors, and to distant ones that look alike."""
-        front_end = self._front_end or SiftFrontEnd(scale=_scale(keyframes))
+        front_end = self._front_end or SiftFrontEnd(scale=quick_scale(keyframes))
         chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
         found = front_end.describe(chosen, self._most, lambda _: None)
         for row, features in zip(new.tolist(), found, strict=True):
@@ -477,7 +475,7 @@ class GrowingModels:
         mapper.close()
 
     def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
-        radius = RADIUS_PX if self._front_end else round(RADIUS_PX / _scale(keyframes))
+        radius = RADIUS_PX if self._front_end else round(RADIUS_PX / quick_scale(keyframes))
         return refine_observations(
             place.model, keyframes.images, place.refined, self._smooth, radius
         )
@@ -630,11 +628,6 @@ class GrowingModels:
                 if i in rows and j in others:
                     matches[j] += len(pair.inliers)
         return matches
-
-
-def _scale(keyframes: Keyframes) -> float:
-    """Return the size at which features are extracted, relative to the images."""
-    return SCALE if max(keyframes.images.shape[1:3]) >= LARGE_PX else 1
 
 
 def _concatenated(arrays: list[Array], dtype: type) -> tuple[Array, Array]:

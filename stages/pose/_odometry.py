@@ -4,24 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import islice
 from typing import Any, ClassVar, TypeVar
 
 import numpy as np
 from pydantic import Field
 
-from pipeline.contract import Context, Keyframes, Views
+from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.errors import later
 from stages.pose._adjustment import focal_deviation
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import with_usable_intrinsics
+from stages.pose._failure_reasons import enough_views
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._loops import twins_warning
+from stages.pose._places import select, with_largest
 from stages.pose._structure import (
     GOOD_SHARE,
     Attempt,
     MappingOptions,
     MatchedKeyframes,
+    Reconstruction,
     StructureFromMotion,
 )
 from stages.pose._undistortion import UndistortedKeyframes
@@ -36,7 +40,8 @@ EXACT = 1.5
 EARLIEST = 12
 """Number of keyframes from which a place that is to double is passed on. Before, its poses still
 change a lot."""
-
+MOST_MAPPED = 160
+"""Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
 
 MOST_DEVIATION = 2e-3
 """Standard deviation of the focal length, as a share of it, up to which it counts as determined.
@@ -67,7 +72,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 9
+    version = 10
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -79,6 +84,8 @@ class Odometry(StructureFromMotion[C]):
         super().open(context)
         self._passed_on = 0, -1
         """Number of keyframes of the place that was passed on last, and its first image."""
+        self._grown_places: list[Array] = []
+        """Source indices of the keyframes of each place when the stream ended."""
         self._undistorted = UndistortedKeyframes()
         front_end, features = self.tracking()
         self._models = GrowingModels(
@@ -109,6 +116,9 @@ class Odometry(StructureFromMotion[C]):
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)
+        self._grown_places = [
+            keyframes.index[np.array(model.reg_image_ids()) - 1] for model in self._models.all
+        ]
         views = None if self.config.refine else self._finished(keyframes)
         return super().process(keyframes) if views is None else views
 
@@ -131,23 +141,41 @@ class Odometry(StructureFromMotion[C]):
         """Continue from a snapshot."""
         self._models.restore(state)
 
+    def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
+        """Finish the largest place that has grown among some keyframes, without the others."""
+        places = [np.isin(keyframes.index, index) for index in self._grown_places]
+        return super()._reconstruct(select(keyframes, with_largest(places, len(keyframes.index))))
+
     def strategies(self, keyframes: Keyframes, *, masked: bool) -> Iterator[Attempt]:
-        """Continue the models so far; if they leave out too much, map all keyframes again.
+        """Continue the model so far; with `refine`, map once more if it leaves out too much.
 
-        SIFT's were made from few features, extracted at half the size. Where these hardly determine
+        SIFT's was made from few features, extracted at half the size. Where these hardly determine
         the focal length, more of them do: measured on a sideways walk, 1 % instead of 3 % off.
+        Further strategies are for keyframes of which no place has grown: on walks with a turn on
+        the spot, they took 45 to 240 s for at most one more keyframe.
         """
-        self._models.add(keyframes)
-        known = keyframes.intrinsics is not None
-        if self._models.all and (known or focal_deviation(self._models.all[0]) < MOST_DEVIATION):
-            yield Attempt(matched=self._matched(keyframes), models=self._models.all, masked=masked)
-        yield from super().strategies(keyframes, masked=masked)
+        count, models = len(keyframes.index), self._models.of(keyframes)
+        grown = bool(models.all) and enough_views(models.all[0].num_reg_images(), count)
+        stays = grown and not self._maps_again(count)
+        known = stays or keyframes.intrinsics is not None
+        if models.all and (known or focal_deviation(models.all[0]) < MOST_DEVIATION):
+            matched = MatchedKeyframes(
+                features=models.features, pairs=models.pairs, evidence=models.evidence(keyframes)
+            )
+            yield Attempt(matched=matched, models=models.all, masked=masked)
+        if not stays:
+            once = grown or count > MOST_MAPPED
+            yield from islice(super().strategies(keyframes, masked=masked), 1 if once else None)
 
-    def _matched(self, keyframes: Keyframes) -> MatchedKeyframes:
-        models = self._models
-        return MatchedKeyframes(
-            features=models.features, pairs=models.pairs, evidence=models.evidence(keyframes)
-        )
+    def _maps_again(self, count: int) -> bool:
+        """Return whether so many keyframes of grown places may be matched and mapped again."""
+        return self.config.refine and count <= MOST_MAPPED
+
+    def _links(self, keyframes: Keyframes, places: list[Reconstruction]) -> Array:
+        """Add the matches between places that could not be joined while they grew."""
+        pairs = self._models.pairs if self._maps_again(len(keyframes.index)) else []
+        ends = np.array([(pair.i, pair.j) for pair in pairs], np.int64).reshape(-1, 2)
+        return np.concatenate([super()._links(keyframes, places), keyframes.index[ends]])
 
     def _views_so_far(self, keyframes: Keyframes) -> Views | None:
         """Return the place where the camera is."""
@@ -165,10 +193,9 @@ class Odometry(StructureFromMotion[C]):
         return replace(views, growing=True, incremental=True)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
-        """Return the place as it has grown; None if keyframes are missing or it is doubtful."""
-        models = self._models.all
-        count = len(keyframes.index)
-        if not models or models[0].num_reg_images() < GOOD_SHARE * count:
+        """Return the place as it has grown; None unless it is the only one, whole and reliable."""
+        places, count = self._grown_places, len(keyframes.index)
+        if len(places) != 1 or len(places[0]) < GOOD_SHARE * count:
             return None
         self._models.refine(keyframes)
         model = self._models.all[0]

@@ -18,7 +18,7 @@ from pipeline.contract import Array, Keyframes
 from pipeline.contract.places import MOST_PLACES
 from pipeline.errors import PartNotMade
 
-__all__ = ["PosedPart", "join_places", "reconstruct_places", "select"]
+__all__ = ["PosedPart", "join_places", "reconstruct_places", "select", "with_largest"]
 
 FEWEST = 5
 """Minimum number of keyframes of each place after the first."""
@@ -35,11 +35,6 @@ class PosedPart(Protocol):
     @property
     def index(self) -> Array:
         """Source indices of the posed keyframes, int64 [N]."""
-        ...
-
-    @property
-    def pairs(self) -> Array:
-        """Source indices of the pairs of keyframes that match, posed or not, int64 [M, 2]."""
         ...
 
 
@@ -90,14 +85,14 @@ def reconstruct_places(
     return places
 
 
-def join_places(places: list[P], join: Callable[[P, P], P | None]) -> list[P]:
+def join_places(places: list[P], pairs: Array, join: Callable[[P, P], P | None]) -> list[P]:
     """Replace pairs of places that are one by their joint reconstruction.
 
     Args:
-        places: All places; the pairs of one may connect keyframes of two others.
+        places: All places.
+        pairs: Source indices of the pairs of keyframes that match, int64 [M, 2].
         join: Returns the joint reconstruction of two places; None if they are two.
     """
-    pairs = np.concatenate([place.pairs for place in places])
     joined, apart = list(places), list[P]()
     while joined:
         one = joined.pop(0)
@@ -124,6 +119,26 @@ def select(keyframes: Keyframes, rows: Array) -> Keyframes:
     if keyframes.names:
         values["names"] = tuple(keyframes.names[row] for row in np.flatnonzero(rows))
     return Keyframes(**values)
+
+
+def with_largest(places: list[Array], count: int) -> Array:
+    """Return the keyframes of the largest place, and those without a place that follow them.
+
+    Those before all places belong to the first.
+
+    Args:
+        places: Which keyframes each place holds, bool [K]. Very small ones do not count.
+        count: Number of keyframes, K.
+
+    Returns:
+        bool [K]; all keyframes if there is no place.
+    """
+    places = [rows for rows in places if rows.sum() >= FEWEST]
+    if not places:
+        return np.ones(count, np.bool_)
+    posed = np.flatnonzero(np.any(places, axis=0))
+    before = np.maximum(np.searchsorted(posed, np.arange(count), side="right") - 1, 0)
+    return max(places, key=np.count_nonzero)[posed[before]]
 
 
 def _further(keyframes: Keyframes, number: int, reconstruct: Callable[[Keyframes, int], P]) -> P:

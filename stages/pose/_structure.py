@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from typing import ClassVar, TypeVar
 
@@ -56,7 +57,14 @@ from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
 
-__all__ = ["GOOD_SHARE", "Attempt", "MappingOptions", "MatchedKeyframes", "StructureFromMotion"]
+__all__ = [
+    "GOOD_SHARE",
+    "Attempt",
+    "MappingOptions",
+    "MatchedKeyframes",
+    "Reconstruction",
+    "StructureFromMotion",
+]
 
 GOOD_SHARE = 0.95
 """Share of the keyframes of a model's shots below which another attempt is made."""
@@ -113,7 +121,7 @@ class Attempt:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Reconstruction:
+class Reconstruction:
     """A place: an adjusted model, and what it was made from."""
 
     keyframes: Keyframes
@@ -179,7 +187,7 @@ class StructureFromMotion(ColmapStage[C]):
         keyframes = with_usable_intrinsics(keyframes)
         named = np.zeros(len(keyframes.index), np.bool_)
 
-        def reconstruct(some: Keyframes, number: int) -> _Reconstruction:
+        def reconstruct(some: Keyframes, number: int) -> Reconstruction:
             self.context = context_of_place(context, number, {})
             return self._reconstruct(some)
 
@@ -191,7 +199,8 @@ class StructureFromMotion(ColmapStage[C]):
         try:
             found = reconstruct_places(keyframes, reconstruct, lost)
             self.context = context
-            found = join_places(found, lambda one, other: self._joined(keyframes, one, other))
+            links = self._links(keyframes, found)
+            found = join_places(found, links, partial(self._joined, keyframes))
             places: list[Views] = []
             for number, place in enumerate(sorted(found, key=lambda place: -len(place.index))):
                 self.context = context_of_place(context, number, {})
@@ -202,6 +211,10 @@ class StructureFromMotion(ColmapStage[C]):
         self.measure("registered_share", float(posed.mean()))
         self._name_left_out(keyframes, posed, named)
         return tuple(places) if len(places) > 1 else places[0]
+
+    def _links(self, keyframes: Keyframes, places: list[Reconstruction]) -> Array:
+        """Return the source indices of all pairs of keyframes known to match, int64 [M, 2]."""
+        return np.concatenate([place.pairs for place in places])
 
     def _name_left_out(self, keyframes: Keyframes, posed: Array, named: Array) -> None:
         """Report keyframes without a pose: those of a video by time, files that are not yet named.
@@ -215,7 +228,7 @@ class StructureFromMotion(ColmapStage[C]):
         for row in np.flatnonzero(~posed & ~named):
             self.lost(f"image {keyframes.names[row]}", "no pose: too few matches with the others")
 
-    def _views(self, place: _Reconstruction) -> Views:
+    def _views(self, place: Reconstruction) -> Views:
         """Return the posed keyframes of a place, and report how good they are."""
         verdict = place.verdict
         if place.unmasked:
@@ -237,8 +250,8 @@ class StructureFromMotion(ColmapStage[C]):
         return views
 
     def _joined(
-        self, keyframes: Keyframes, one: _Reconstruction, other: _Reconstruction
-    ) -> _Reconstruction | None:
+        self, keyframes: Keyframes, one: Reconstruction, other: Reconstruction
+    ) -> Reconstruction | None:
         """Return one reconstruction of two that show the same place; None if they do not."""
         some = select(keyframes, np.isin(keyframes.index, [*one.index, *other.index]))
         posed = PosedKeyframes.of(some, [(p.keyframes, p.model) for p in (one, other)])
@@ -265,9 +278,9 @@ class StructureFromMotion(ColmapStage[C]):
         if verdict.doubtful and not (one.verdict.doubtful or other.verdict.doubtful):
             return None
         matched = MatchedKeyframes(features=features, pairs=pairs, evidence=one.matched.evidence)
-        return _Reconstruction(keyframes=some, matched=matched, model=model, verdict=verdict)
+        return Reconstruction(keyframes=some, matched=matched, model=model, verdict=verdict)
 
-    def _reconstruct(self, keyframes: Keyframes) -> _Reconstruction:
+    def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
         """Estimate the poses of the largest place.
 
         Raises:
@@ -297,7 +310,7 @@ class StructureFromMotion(ColmapStage[C]):
                 f"no poses of the {len(keyframes.index)} keyframes agree with their images: mask "
                 "what moves with segment.model, or film more of the static scene"
             )
-        return _Reconstruction(
+        return Reconstruction(
             keyframes=keyframes,
             matched=matched,
             model=model,
@@ -314,7 +327,7 @@ class StructureFromMotion(ColmapStage[C]):
 
         Returns:
             The first model that agrees, else that of the given attempt; its comparison; and its
-            `_Reconstruction.twins`. Where the path jumped at a loop, that is closed.
+            `Reconstruction.twins`. Where the path jumped at a loop, that is closed.
         """
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)

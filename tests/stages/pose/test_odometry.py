@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline.contract import Context, Keyframes, Views
+from pipeline.contract import Context, Event, Keyframes, Progress, Views
 from pipeline.errors import PartNotMade
 from stages.pose import odometry
 from stages.pose._places import select
@@ -83,11 +83,14 @@ def test_other_keyframes_begin_a_new_place(film: Truth, keyframes: Keyframes) ->
 
 
 @pytest.mark.slow
-def test_where_the_camera_is_lost_another_place_grows(film: Truth, keyframes: Keyframes) -> None:
+@pytest.mark.parametrize("refine", [False, True])
+def test_where_the_camera_is_lost_another_place_grows(
+    film: Truth, keyframes: Keyframes, refine: bool
+) -> None:
     other = arc(7, views=22, sweep_rad=1.6, width=320, height=180)
     images = np.concatenate([keyframes.images, np.stack([other.images[i] for i in range(22)])])
     both = keyframes_with(images)
-    model = opened()
+    model = opened(refine=refine)
     found = [model.process(so_far(both, count)) for count in (VIEWS, VIEWS + 4, VIEWS + 22)]
     assert found[1] is None, "nothing new is known"
     first, _, second = found
@@ -98,6 +101,13 @@ def test_where_the_camera_is_lost_another_place_grows(film: Truth, keyframes: Ke
     assert len(second.index) >= 20
     error = trajectory_error(second.T_world_camera, other.T_world_camera[second.index - VIEWS])
     assert error.percent < 1
+    mapped: list[Event] = []
+    model.context = Context(report=mapped.append)
+    places = model.process(both)
+    assert isinstance(places, tuple)
+    assert [one.index.tolist() for one in places] == [second.index.tolist(), first.index.tolist()]
+    assert error_percent(places[1], film) < 0.05
+    assert not [event for event in mapped if isinstance(event, Progress)], "it was mapped again"
 
 
 def test_a_camera_at_rest_has_no_place(film: Truth) -> None:

@@ -11,7 +11,7 @@ import pytest
 from pipeline.contract import Context, Event, Keyframes, Loss, Metric, Views
 from pipeline.errors import PartNotMade
 from stages.pose import _structure, colmap
-from stages.pose._places import join_places, reconstruct_places, select
+from stages.pose._places import join_places, reconstruct_places, select, with_largest
 from tests.support.scenes import alone, arc, trajectory_error
 from tests.support.scenes.shared_things import HALF_M, film_with
 
@@ -100,6 +100,17 @@ def test_selected_keyframes_are_whole() -> None:
     assert some.images.shape == (2, 2, 2, 3)
 
 
+def test_keyframes_without_a_pose_go_with_the_place_before_them() -> None:
+    def largest(*places: list[int]) -> list[int]:
+        rows = [np.isin(np.arange(20), place) for place in places]
+        return np.flatnonzero(with_largest(rows, 20)).tolist()
+
+    assert largest([*range(2, 8)], [*range(10, 15)]) == [*range(10)]
+    assert largest([*range(2, 7)], [*range(10, 16)]) == [*range(10, 20)]
+    assert largest([0, 1, 2, 15, 16, 17], [*range(5, 10)]) == [*range(5), *range(15, 20)]
+    assert largest([3, 4]) == largest() == [*range(20)]
+
+
 def test_what_is_missing_of_a_shot_in_one_piece_is_tried_again() -> None:
     """Tracking was lost after 12 of 20 keyframes; two more lack a pose here and there."""
     calls: list[list[int]] = []
@@ -127,22 +138,21 @@ class Part:
     """A reconstruction by the source indices of its keyframes."""
 
     index: np.ndarray
-    pairs: np.ndarray
 
 
 def test_only_places_that_match_are_joined() -> None:
     """The first and the last are one place, but only once the third connects them."""
     pairs = np.array([[0, 1], [1, 5], [5, 9], [2, 12]])
-    parts = [Part(np.arange(n, n + 4), pairs[:0] if n else pairs) for n in (0, 4, 8, 12)]
+    parts = [Part(np.arange(n, n + 4)) for n in (0, 4, 8, 12)]
     tried: list[tuple[int, int]] = []
 
     def join(one: Part, other: Part) -> Part | None:
         tried.append((int(one.index[0]), int(other.index[0])))
         if 12 in other.index:
             return None
-        return Part(np.sort([*one.index, *other.index]), pairs)
+        return Part(np.sort([*one.index, *other.index]))
 
-    joined = join_places(parts, join)
+    joined = join_places(parts, pairs, join)
     assert sorted(part.index.tolist() for part in joined) == [list(range(12)), [12, 13, 14, 15]]
     assert (4, 12) not in tried
 
@@ -159,6 +169,14 @@ def test_two_rendered_rooms_are_two_places() -> None:
     metrics = {event.name: event.value for event in events if isinstance(event, Metric)}
     assert metrics["registered_share"] == 1
     assert metrics["place_1_points_count"] == len(places[1].points)
+
+
+@pytest.mark.slow
+def test_each_of_five_rooms_is_a_place() -> None:
+    """None of them has a quarter of the keyframes."""
+    films = [arc(seed, views=10, sweep_rad=0.8, width=320, height=180) for seed in range(1, 6)]
+    places, _ = pose([film.images[:] for film in films], features=300)
+    assert sorted(place.index.tolist() for place in places) == np.arange(50).reshape(5, 10).tolist()
 
 
 def pose(shots: list[np.ndarray], **options: int) -> tuple[tuple[Views, ...], list[Event]]:
@@ -187,9 +205,9 @@ def test_two_parts_of_one_room_are_one_place(monkeypatch: pytest.MonkeyPatch) ->
     """The mapper cannot connect them; together they are as exact as a film without a gap."""
     apart: list[int] = []
 
-    def join(places: list[Any], joined: Any) -> list[Any]:
+    def join(places: list[Any], pairs: np.ndarray, joined: Any) -> list[Any]:
         apart.append(len(places))
-        return join_places(places, joined)
+        return join_places(places, pairs, joined)
 
     monkeypatch.setattr(_structure, "join_places", join)
     film = arc(1, views=30, width=320, height=180)
