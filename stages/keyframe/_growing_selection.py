@@ -8,6 +8,7 @@ look more like an earlier keyframe than the keyframes beside that one do.
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import cv2
@@ -30,6 +31,9 @@ BESIDE = 4
 """Number of keyframes on each side that are neighbors."""
 FEW = 8
 """Number of keyframes up to which they are half as far apart: a place begins with these."""
+AT_ONCE = 0.8
+"""Share of the step that is enough for the very next frame: the one after it may have too little in
+common, as with photographs. A frame that could not be tracked counts as that far at least."""
 SLOW_S, MOST_SPARSE = 1.5, 1.35
 """Time for a state of the place above which its keyframes are farther apart, and the largest
 factor: with a third more everywhere, the final F-score of an arc is .84 instead of .87."""
@@ -77,10 +81,11 @@ class GrowingSelection:
         """
         sparser = min(max(delay_s / SLOW_S, 1.0), MOST_SPARSE)
         last = self._last
-        for frame in frames:
+        for before, frame in pairwise([None, *frames]):
+            steps = AT_ONCE if before is last else sparser
             if last is not None and (
                 frame.index <= last.index
-                or (frame.shot == last.shot and not self._far_enough(frame, last, sparser))
+                or (frame.shot == last.shot and not self._far_enough(frame, last, steps))
             ):
                 continue
             last = frame
@@ -140,9 +145,10 @@ class GrowingSelection:
         self._passed_on, self._changed = state["updated"]
         self._new, self._closing = state["loop"]
 
-    def _far_enough(self, frame: CandidateFrame, last: CandidateFrame, sparser: float) -> bool:
-        """Return whether a frame is far enough from the one before."""
-        steps = 2.0 if frame.pts_ns - last.pts_ns < self._spacing_ns else sparser
+    def _far_enough(self, frame: CandidateFrame, last: CandidateFrame, steps: float) -> bool:
+        """Return whether a frame is far enough from the one before: usually so many `steps`."""
+        if frame.pts_ns - last.pts_ns < self._spacing_ns:
+            steps = 2.0
         if len(self.frames) < FEW:
             steps = 0.5
         return frame.way - last.way >= 0.999 * steps * self._step

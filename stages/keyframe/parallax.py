@@ -103,7 +103,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 2
+    version = 3
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""

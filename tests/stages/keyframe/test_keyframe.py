@@ -184,6 +184,13 @@ def test_padding_that_rests_says_nothing_of_the_camera() -> None:
     assert kept.index.tolist() == list(range(40))
 
 
+def test_a_growing_place_gets_every_frame_that_flow_cannot_follow() -> None:
+    kept = chosen(clips(0.0, 40, confidence=0.0), Context(grows=True))
+    assert kept.index.tolist() == list(range(40))
+    spaced = chosen(clips(0.0, 40, confidence=0.0), Context(grows=True), spacing_s=0.25)
+    assert set(np.diff(spaced.index)[8:].tolist()) == {3}
+
+
 def test_updates_begin_with_the_same_keyframes() -> None:
     stage = parallax.Model(parallax.Config(step=0.06, min_keyframes=4))
     stage.open(Context(grows=True))
