@@ -47,6 +47,7 @@ from pipeline.worker import (
     EventLog,
     Failure,
     StageBug,
+    continues,
     judge_source,
     judge_stage,
     no_frames,
@@ -445,11 +446,13 @@ class _StageRunner:
         return iterate(self._stage.process(**arguments))
 
     def _process_places(self, arguments: dict[str, Any]) -> Iterator[Any]:
-        """Process every place with a new stage."""
+        """Process every place with a new stage, unless this one `continues` with it."""
         link, runner = self._planned.link, self._runner
         base = runner.context(self._planned.name, runner.report_of(self._planned))
 
         def process(number: int, of_place: dict[str, Any]) -> list[Message]:
+            if self._stage is not None and continues(link.ports, number):
+                return list(self._process(of_place))
             context = context_of_place(base, number, arguments)
             stage = link.stage(link.choice.options)
             if not link.stage.isolated:

@@ -9,7 +9,7 @@ from pipeline.worker.child_process import ChildProcess, StageBug, stop_sources
 from pipeline.worker.clip_metadata import ClipMetadata
 from pipeline.worker.event_log import EventLog
 from pipeline.worker.failure_policy import Verdict, judge_source, judge_stage, no_frames, one_line
-from pipeline.worker.places import process_once, process_places
+from pipeline.worker.places import continues, process_once, process_places
 from pipeline.worker.protocol import (
     ClipDecoded,
     EndOfStream,
@@ -68,6 +68,7 @@ __all__ = [
     "StageHost",
     "StageSpec",
     "Verdict",
+    "continues",
     "give_back",
     "judge_source",
     "judge_stage",

@@ -11,7 +11,7 @@ from pipeline.contract.places import by_type
 from pipeline.contract.stage import Ports, iterate
 from pipeline.errors import PartNotMade
 
-__all__ = ["process_once", "process_places"]
+__all__ = ["continues", "process_once", "process_places"]
 
 
 def process_places(
@@ -53,6 +53,15 @@ def process_places(
     for number, error in errors.items():
         report(Loss(what=f"{what} of place {number}", why=str(error)))
     return [Places(kind, tuple(messages.get(kind) for messages in made)) for kind in kinds]
+
+
+def continues(ports: Ports, number: int) -> bool:
+    """Return whether a place is given to the stage that has followed the stream, not to a new one.
+
+    An exporter gets the first place itself. It writes the same files when it finishes, and would
+    replace those of a new one by what it has seen before: a state of any growing place, or none.
+    """
+    return number == 0 and not ports.makes
 
 
 def process_once(stage: Stage[Any], context: Context, arguments: dict[str, Any]) -> list[Message]:

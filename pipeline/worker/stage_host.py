@@ -35,7 +35,7 @@ from pipeline.telemetry import Meter, meter_from_dict, meter_to_dict, peak_memor
 from pipeline.worker.clip_metadata import ClipMetadata
 from pipeline.worker.clip_source import ClipSource
 from pipeline.worker.event_log import EventLog
-from pipeline.worker.places import process_once, process_places
+from pipeline.worker.places import continues, process_once, process_places
 from pipeline.worker.protocol import (
     ClipDecoded,
     EndOfStream,
@@ -266,7 +266,7 @@ class StageHost:
     def _process(
         self, request: ProcessItem, given: dict[str, Message | Places]
     ) -> Sequence[Message | Places]:
-        """Call `process`; for several places, call a new stage for each."""
+        """Call `process`; for several places, a new stage for each that none `continues`."""
         if not any(isinstance(message, Places) for message in given.values()):
             return self._call(request, lambda stage: stage.process(**given))
         spec, folder = self._specs[request.stage], self._seen(request.location)
@@ -279,6 +279,8 @@ class StageHost:
         )
 
         def process(number: int, of_place: dict[str, Any]) -> list[Message]:
+            if self._own and continues(ports(model), number):
+                return list(iterate(self._stages[request.stage].process(**of_place)))
             return process_once(model(config), context_of_place(context, number, given), of_place)
 
         with self._meters[request.stage].timed():
