@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import queue
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Generic, TypeVar
@@ -32,8 +32,9 @@ class Prefetch(Iterator[T], Generic[T]):
 
     Closing it stops the thread and closes the upstream generator; an exception of the upstream
     is raised in the consumer. Where the queue is full, an item for which `replaced` returns True is
-    dropped in favor of a newer such item. With a `niceness`, the upstream gives way to other
-    threads, as do the processes that it starts.
+    dropped in favor of a newer such item. Those for which `small` returns True do not count, and
+    never wait. With a `niceness`, the upstream gives way to other threads, as do the processes that
+    it starts.
     """
 
     def __init__(
@@ -43,11 +44,17 @@ class Prefetch(Iterator[T], Generic[T]):
         name: str = "prefetch",
         *,
         replaced: Callable[[T], bool] | None = None,
+        small: Callable[[T], bool] | None = None,
         niceness: int = 0,
     ) -> None:
-        self._replaced, self._niceness = replaced, niceness
-        self._queue: queue.Queue[T | _End] = queue.Queue(maxsize=depth)
-        self._stop = threading.Event()
+        self._depth, self._niceness = depth, niceness
+        self._replaced, self._small = replaced, small
+        self._queue: deque[T | _End] = deque()
+        self._changed = threading.Condition()
+        """Guards the queue."""
+        self._stopped = False
+        self.blocks = False
+        """Whether the upstream waits for the consumer."""
         self._upstream = upstream
         self._ended = False
         self._taken_at = time.monotonic()
@@ -75,22 +82,28 @@ class Prefetch(Iterator[T], Generic[T]):
         self._put(end)
 
     def _put(self, item: T | _End) -> bool:
-        while not self._stop.is_set():
-            if self._replaceable(item):
-                self._drop_replaced()
-            try:
-                self._queue.put(item, timeout=0.1)
-                return True
-            except queue.Full:
-                continue
-        return False
+        with self._changed:
+            while not (self._stopped or self._make_room(item)):
+                self.blocks = not isinstance(item, _End)
+                self._changed.wait()
+            self.blocks = False
+            if not self._stopped:
+                self._queue.append(item)
+                self._changed.notify_all()
+            return not self._stopped
 
-    def _drop_replaced(self) -> None:
-        with self._queue.mutex:
-            waiting = self._queue.queue
-            if len(waiting) == self._queue.maxsize and self._replaceable(waiting[-1]):
-                waiting.pop()
-                self._queue.not_full.notify()
+    def _make_room(self, item: T | _End) -> bool:
+        """Return whether an item may be added, after dropping one that it replaces."""
+        counted = [n for n, waiting in enumerate(self._queue) if self._counts(waiting)]
+        if len(counted) < self._depth or not self._counts(item):
+            return True
+        replaces = self._replaceable(item) and self._replaceable(self._queue[counted[-1]])
+        if replaces:
+            del self._queue[counted[-1]]
+        return replaces
+
+    def _counts(self, item: T | _End) -> bool:
+        return self._small is None or isinstance(item, _End) or not self._small(item)
 
     def __iter__(self) -> Prefetch[T]:
         return self
@@ -101,7 +114,10 @@ class Prefetch(Iterator[T], Generic[T]):
         if self._behind:
             now = time.monotonic()
             self._delays = [*self._recent(now), (now, now - self._taken_at)]
-        item = self._queue.get()
+        with self._changed:
+            self._changed.wait_for(lambda: self._queue)
+            item = self._queue.popleft()
+            self._changed.notify_all()
         self._taken_at = time.monotonic()
         if isinstance(item, _End):
             self._ended = True
@@ -114,7 +130,7 @@ class Prefetch(Iterator[T], Generic[T]):
     @property
     def ready(self) -> bool:
         """Whether the next item, or the end, waits."""
-        return not self._queue.empty()
+        return bool(self._queue)
 
     @property
     def delay_s(self) -> float:
@@ -129,8 +145,8 @@ class Prefetch(Iterator[T], Generic[T]):
     @property
     def _behind(self) -> bool:
         """Whether the consumer is behind: an item that may be replaced waits."""
-        with self._queue.mutex:
-            return any(map(self._replaceable, self._queue.queue))
+        with self._changed:
+            return any(map(self._replaceable, self._queue))
 
     def _replaceable(self, item: T | _End) -> bool:
         return self._replaced is not None and not isinstance(item, _End) and self._replaced(item)
@@ -141,5 +157,7 @@ class Prefetch(Iterator[T], Generic[T]):
     def close(self) -> None:
         """Stop the upstream iterator and wait for its thread, unless a stage blocks it for long."""
         self._ended = True
-        self._stop.set()
+        with self._changed:
+            self._stopped = True
+            self._changed.notify_all()
         self._thread.join(CLOSE_GRACE_S)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from pipeline.chain import HEAD, PARTS, STREAM_LEVEL
+from pipeline.chain import HEAD, STREAM_LEVEL
 from pipeline.config import HEAD_DEADLINE_S, SPLAT_PATIENCE_S, RunOptions
 from pipeline.contract import (
     Actions,
@@ -32,13 +32,24 @@ from pipeline.contract import (
     Source,
     Splats,
     Stage,
-    Tracks,
     Views,
     Warn,
 )
 from pipeline.contract.places import by_type, context_of_place
 from pipeline.contract.stage import LATE_S, iterate
 from pipeline.errors import PartNotMade, Reel3dError, WorkerDied
+from pipeline.local.items import (
+    EVENTS,
+    Items,
+    Messages,
+    after_first,
+    ahead_of_clip,
+    close_items,
+    is_events,
+    is_growing,
+    only,
+    repeated,
+)
 from pipeline.local.prefetch import Prefetch
 from pipeline.storage import PlannedStage, RunFolder
 from pipeline.telemetry import ProgressListener
@@ -72,12 +83,6 @@ cores: in a tenth of the time, the splats had one while the place waited for the
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
 
-Messages = dict[type, Any]
-"""A work item: the messages of one clip, or of the end of the stream, by type."""
-EVENTS = {Actions, Tracks}
-"""Messages that a camera's clip does not hold back."""
-Items = Iterator[Messages]
-
 
 @dataclass
 class LocalRunner:
@@ -92,6 +97,8 @@ class LocalRunner:
     workers_peak_bytes: int = 0
     _place: list[Prefetch[Messages]] = field(default_factory=list[Prefetch[Any]])
     """What waits for the parts of the chain that a growing place passes through."""
+    _splats: Prefetch[Messages] | None = None
+    """What waits for the last part."""
     _finished_at: float = math.inf
     """When the finished place of a camera reached the splats (`time.monotonic`, s)."""
 
@@ -115,17 +122,17 @@ class LocalRunner:
             # What happens is known while the place is still being reconstructed, and a place that
             # grows does not wait for its splats. Those of a file are trained once, at its end.
             wanted = {kind for part in later for one in part for kind in one.link.ports.reads}
-            items = _only(items, wanted, growing=self.live or len(later) > 1)
+            items = only(items, wanted, growing=self.live or len(later) > 1)
             if self.live and len(later) == 1:
                 items = self._noting_the_end(items)
-            items = Prefetch(
-                items, 1, "place", replaced=_grows if self.live else None, niceness=niceness
-            )
+            replaced, small = (is_growing, is_events) if self.live else (None, None)
+            items = Prefetch(items, 1, "place", replaced=replaced, small=small, niceness=niceness)
             if len(later) > 1:
                 # Splats take all the time that is left.
                 self._place.append(items)
             else:
-                items = _repeated(items)
+                self._splats = items
+                items = repeated(items)
             if self.live:
                 niceness = NICENESS if opened else POSES_NICENESS
             if not opened:
@@ -135,7 +142,7 @@ class LocalRunner:
             for _ in items:
                 pass
         finally:
-            _close(items)
+            close_items(items)
 
     @property
     def live(self) -> bool:
@@ -178,9 +185,9 @@ class LocalRunner:
             items = runners[planned.name].pump(items)
             makes = set(planned.link.ports.makes)
             if self.live and makes & EVENTS and self._events_alone:
-                items = _ahead(items, EVENTS)
+                items = ahead_of_clip(items, EVENTS)
             if Keyframes in makes:
-                items = _ahead(items, {Keyframes})
+                items = ahead_of_clip(items, {Keyframes})
             if planned.link.stage.scope == "clip" and Frames in planned.link.ports.reads:
                 items = Prefetch(items, self.options.prefetch, planned.name)
         return items
@@ -192,11 +199,11 @@ class LocalRunner:
         process of the first one loads beside the decoding of the first clips.
         """
         if self.live:
-            return _after_first(items, lambda: [runner.prepare() for runner in runners])
+            return after_first(items, lambda: [runner.prepare() for runner in runners])
         ahead = [runner for runner in runners if runner.opens_ahead]
         for runner in ahead[:1]:
             runner.open()
-        return _after_first(items, lambda: [runner.open() for runner in ahead[1:]])
+        return after_first(items, lambda: [runner.open() for runner in ahead[1:]])
 
     def _noting_the_end(self, items: Items) -> Items:
         """Pass the states of a place on, and record when it no longer grows."""
@@ -207,15 +214,16 @@ class LocalRunner:
                 yield item
             self._finished_at = min(self._finished_at, time.monotonic())
         finally:
-            _close(items)
+            close_items(items)
 
     def overdue(self) -> bool:
         """Return whether the finished place has waited too long for earlier states."""
         return time.monotonic() > self._finished_at + SPLAT_PATIENCE_S
 
     def short_of_time(self) -> bool:
-        """Return whether the growing place needs every core."""
-        return self.options.threads <= FEW_CORES and self._delay_s() > LATE_S
+        """Return whether the growing place needs every core, and does not wait for the splats."""
+        waits = self._splats is not None and self._splats.blocks
+        return self.options.threads <= FEW_CORES and self._delay_s() > LATE_S and not waits
 
     def context(self, name: str, report: Callable[[Event], None]) -> Context:
         """Return the context of a stage that starts from its initial state."""
@@ -324,7 +332,7 @@ class LocalRunner:
             if not handed:
                 yield messages
         finally:
-            _close(items)
+            close_items(items)
 
 
 class _StageRunner:
@@ -384,7 +392,7 @@ class _StageRunner:
                 yield last
         finally:
             self._close()
-            _close(items)
+            close_items(items)
 
     def _feed(self, item: Messages) -> None:
         arguments = None if self._stopped else self._planned.link.ports.take(item)
@@ -563,72 +571,9 @@ class _StageRunner:
                 log.warning("%s did not close: %s", self._planned.name, one_line(Failure.of(error)))
 
 
-def _only(items: Items, wanted: set[type], *, growing: bool) -> Items:
-    """Yield the messages of these types, without items that have none.
-
-    States of a growing place are left out unless `growing`.
-    """
-    try:
-        for item in items:
-            there = {kind: message for kind, message in item.items() if kind in wanted}
-            if there and (growing or not _grows(there)):
-                yield there
-    finally:
-        _close(items)
-
-
-def _ahead(items: Items, kinds: set[type]) -> Items:
-    """Yield messages of some types before their clip, which keeps the next stages busy."""
-    try:
-        for item in items:
-            first = {kind: item.pop(kind) for kind in kinds & item.keys()}
-            if first:
-                yield first
-            if item:
-                yield item
-    finally:
-        _close(items)
-
-
-def _repeated(items: Prefetch[Messages]) -> Items:
-    """Yield a state of the place again, as long as its splats improve and no other item waits."""
-    try:
-        for state in items:
-            while True:
-                item = dict(state)
-                yield item
-                if items.ready or Splats not in item or not item[Splats].improving:
-                    break
-    finally:
-        items.close()
-
-
-def _after_first(items: Items, call: Callable[[], object]) -> Items:
-    """Call a function when the first item arrives."""
-    try:
-        for number, item in enumerate(items):
-            if not number:
-                call()
-            yield item
-    finally:
-        _close(items)
-
-
-def _grows(item: Messages) -> bool:
-    """Return whether a later item will hold everything that this one does."""
-    growing = any(getattr(message, "growing", False) for message in item.values())
-    return growing and item.keys() <= {Keyframes, *PARTS}
-
-
 def _failure_of(error: Exception) -> Failure:
     return error.failure if isinstance(error, StageBug) else Failure.of(error)
 
 
 def _forget(event: Event) -> None:
     del event
-
-
-def _close(items: Items) -> None:
-    close = getattr(items, "close", None)
-    if close is not None:
-        close()

@@ -34,6 +34,7 @@ from pipeline.lifecycle import run as run_source
 from pipeline.scheduling import ResourceClaim, TaskDone, WorkerEvent, WorkerPool
 from pipeline.telemetry import LogSettings, SilentListener
 from pipeline.worker import StageSpec
+from stages._formats.ply_reader import read_ply
 from tests.support.on_ray import (
     SCRIPTED,
     Recorded,
@@ -44,6 +45,7 @@ from tests.support.on_ray import (
     store_stats,
     together,
 )
+from tests.support.scenes import alone, encode
 from tests.support.stage_ends import StageEnds
 
 STORE_BYTES = 100_000_000
@@ -187,6 +189,33 @@ def test_a_place_that_grew_equals_that_of_the_local_runner(
     assert {"flow.mp4", "trajectory.tum", "points.ply"} < files
     assert {name: made.get(name) for name in files} == {name: expected[name] for name in files}
     assert stream_times(tmp_path / "there") == stream_times(tmp_path / "here")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["local", "cluster"])
+def test_no_state_of_a_growing_place_outlasts_several_finished_ones(
+    cluster: Cluster, runner: str, tmp_path: Path
+) -> None:
+    """The camera ends in the smaller room, whose files are then those of another folder."""
+    rooms = alone("truck-right", seed=1).images, alone("truck-right", seed=2).images[:45]
+    encode(tmp_path / "rooms.mp4", np.concatenate(rooms))
+    source = Source(uri=str(tmp_path / "rooms.mp4"), shown="rooms.mp4", name="rooms")
+    words = (*LIVE, "keyframe.step=0.013", "keyframe.min_keyframes=8", "keyframe.spacing_s=0")
+    words = (*words, "pose.features=400", "pose.refine=false", "export.depth_video=none")
+    out = tmp_path / "out"
+    if runner == "local":
+        config = load(preset="live", overrides=words, uri=source.uri)
+        run_source(source, config, out, SilentListener())
+    else:
+        together(cluster, [(source, out)], *words, preset=presets()["live"])
+    for place in (out, out / "places/1"):
+        centers = np.loadtxt(place / "trajectory.tum")[:, 1:4]
+        frames = json.loads((place / "transforms.json").read_text())["frames"]
+        poses = np.array([frame["transform_matrix"] for frame in frames])
+        np.testing.assert_allclose(poses[:, :3, 3], centers, atol=1e-4)
+        images = {f"images/{path.name}" for path in (place / "images").iterdir()}
+        assert images == {frame["file_path"] for frame in frames}
+        assert np.array_equal(read_ply(place / "mesh.ply").xyz, read_ply(place / "points.ply").xyz)
 
 
 @pytest.mark.slow

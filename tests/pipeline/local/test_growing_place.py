@@ -1,15 +1,19 @@
 """States of a camera's place in the local runner."""
 
 import json
+import queue
+import threading
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from pipeline.config import load
-from pipeline.contract import Source
+from pipeline.contract import Actions, Places, Source, Splats, Views
 from pipeline.lifecycle import run
+from pipeline.local.items import repeated
 from pipeline.local.prefetch import Prefetch
 from pipeline.telemetry import SilentListener
 from tests.support.on_ray import SCRIPTED, misbehaving
@@ -56,19 +60,44 @@ def test_the_finished_place_does_not_wait_for_starved_splats(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("delay_s", "cores", "paused"), [(1.0, 2, True), (0.0, 2, False), (1.0, 8, False)]
+    ("delay_s", "cores", "awaited", "paused"),
+    [(1.0, 2, False, True), (0.0, 2, False, False), (1.0, 8, False, False), (1.0, 2, True, False)],
 )
 def test_splats_pause_while_a_late_place_needs_the_cores(
     delay_s: float,
     cores: int,
+    awaited: bool,
     paused: bool,
     short_film: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Prefetch, "delay_s", delay_s)
+    blocks = property(lambda _: awaited, lambda *_: None)
+    monkeypatch.setattr(Prefetch, "blocks", blocks, raising=False)
     still = tmp_path / "still.txt"
     words = ("splat.model=paused", f"splat.still={still}", f"run.threads={cores}")
-    splat = splat_stage(short_film, tmp_path, *words)
+    splat = splat_stage(short_film, tmp_path, *words, f"splat.calls={tmp_path / 'calls.txt'}")
     assert (float(still.read_text()) > 0.5) == paused
     assert (splat["state"], splat["losses"]) == ("made", [])
+
+
+def test_events_do_not_end_the_training_on_a_state() -> None:
+    """Nor do the splats of several places, which are final, ask for more."""
+    sent, state = queue.Queue[Any](), {Views: "growing"}
+    items = repeated(Prefetch(iter(sent.get, None), 1))
+
+    def train_until(wanted: dict[type, str]) -> dict[type, Any]:
+        while (item := next(items)) != wanted:
+            assert item == state
+            item[Splats] = SimpleNamespace(improving=True)
+        return item
+
+    sent.put(state)
+    sent.put({Actions: "events"})
+    train_until({Actions: "events"})
+    threading.Timer(0.1, sent.put, [{Views: "finished"}]).start()
+    assert next(items) == state
+    train_until({Views: "finished"})[Splats] = Places(Splats, (None, None))
+    threading.Timer(0.1, sent.put, [None]).start()
+    assert list(items) == []

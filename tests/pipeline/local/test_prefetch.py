@@ -25,6 +25,16 @@ def test_a_newer_item_replaces_only_one_that_may_be() -> None:
     assert [*taken, *items][-2:] == [8, 9]
 
 
+def test_small_items_neither_wait_nor_keep_others_from_being_replaced() -> None:
+    items = Prefetch(iter("AbCdeF1"), 1, replaced=str.isupper, small=str.islower)
+    end = time.monotonic() + 10
+    while not items.blocks and time.monotonic() < end:
+        time.sleep(0.01)
+    assert items.blocks
+    assert "".join(items) == "bdeF1"
+    assert not items.blocks
+
+
 def test_the_delay_is_what_a_consumer_takes_while_others_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

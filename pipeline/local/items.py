@@ -1,0 +1,98 @@
+"""Work items of the local runner, and what selects and orders them between its stages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from pipeline.chain import PARTS
+from pipeline.contract import Actions, Keyframes, Splats, Tracks
+from pipeline.local.prefetch import Prefetch
+
+__all__ = [
+    "EVENTS",
+    "Items",
+    "Messages",
+    "after_first",
+    "ahead_of_clip",
+    "close_items",
+    "is_events",
+    "is_growing",
+    "only",
+    "repeated",
+]
+
+Messages = dict[type, Any]
+"""A work item: the messages of one clip, or of the end of the stream, by type."""
+EVENTS = {Actions, Tracks}
+"""Messages that a camera's clip does not hold back."""
+Items = Iterator[Messages]
+
+
+def only(items: Items, wanted: set[type], *, growing: bool) -> Items:
+    """Yield the messages of these types, without items that have none.
+
+    States of a growing place are left out unless `growing`.
+    """
+    try:
+        for item in items:
+            there = {kind: message for kind, message in item.items() if kind in wanted}
+            if there and (growing or not is_growing(there)):
+                yield there
+    finally:
+        close_items(items)
+
+
+def ahead_of_clip(items: Items, kinds: set[type]) -> Items:
+    """Yield messages of some types before their clip, which keeps the next stages busy."""
+    try:
+        for item in items:
+            first = {kind: item.pop(kind) for kind in kinds & item.keys()}
+            if first:
+                yield first
+            if item:
+                yield item
+    finally:
+        close_items(items)
+
+
+def repeated(items: Prefetch[Messages]) -> Items:
+    """Yield a state of the place again, as long as its splats improve and no other item waits."""
+    again: Messages | None = None
+    try:
+        while (state := again if again and not items.ready else next(items, None)) is not None:
+            item = dict(state)
+            yield item
+            if not is_events(state):
+                again = state if getattr(item.get(Splats), "improving", False) else None
+    finally:
+        items.close()
+
+
+def after_first(items: Items, call: Callable[[], object]) -> Items:
+    """Call a function when the first item arrives."""
+    try:
+        for number, item in enumerate(items):
+            if not number:
+                call()
+            yield item
+    finally:
+        close_items(items)
+
+
+def is_growing(item: Messages) -> bool:
+    """Return whether a later item will hold everything that this one does."""
+    growing = any(getattr(message, "growing", False) for message in item.values())
+    return growing and item.keys() <= {Keyframes, *PARTS}
+
+
+def is_events(item: Messages) -> bool:
+    """Return whether an item holds nothing but events."""
+    return item.keys() <= EVENTS
+
+
+def close_items(items: Items) -> None:
+    """Stop what yields the items."""
+    close = getattr(items, "close", None)
+    if close is not None:
+        close()
