@@ -79,6 +79,8 @@ FEW_CORES = 4
 """Number of cores up to which the splats pause while the place is late. Their low priority is not
 enough: Linux moves a waiting thread at once only to a core that runs nothing. Measured on two busy
 cores: in a tenth of the time, the splats had one while the place waited for the other."""
+MANY_PAUSES = 75
+"""Number of such pauses, 15 s in all, at which the user is told."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
@@ -99,6 +101,8 @@ class LocalRunner:
     """What waits for the parts of the chain that a growing place passes through."""
     _splats: Prefetch[Messages] | None = None
     """What waits for the last part."""
+    _pauses: int = 0
+    """Number of times that the splats had to pause."""
     _finished_at: float = math.inf
     """When the finished place of a camera reached the splats (`time.monotonic`, s)."""
 
@@ -223,7 +227,14 @@ class LocalRunner:
     def short_of_time(self) -> bool:
         """Return whether the growing place needs every core, and does not wait for the splats."""
         waits = self._splats is not None and self._splats.blocks
-        return self.options.threads <= FEW_CORES and self._delay_s() > LATE_S and not waits
+        short = self.options.threads <= FEW_CORES and self._delay_s() > LATE_S and not waits
+        self._pauses += short
+        if short and self._pauses == MANY_PAUSES:
+            log.warning(
+                "the splats wait, since poses and surface need all cores; they go on when the "
+                "camera moves more slowly, rests or stops"
+            )
+        return short
 
     def context(self, name: str, report: Callable[[Event], None]) -> Context:
         """Return the context of a stage that starts from its initial state."""

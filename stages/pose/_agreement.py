@@ -180,8 +180,8 @@ class Agreement:
         return (
             "the reconstruction does not fit the images: neighboring features are off by the same "
             f"{self.bent_px:.2f} px (median error {self.error_px:.2f} px); something large moves "
-            "and no mask covers it, the camera has a rolling shutter, or the intrinsics "
-            "are wrong"
+            "and no mask covers it, the camera zooms or has a rolling shutter, or the "
+            "intrinsics are wrong"
         )
 
 

@@ -22,6 +22,10 @@ PSNR_STEPS_DB = (0.5, 1, 2, 5, 10, 20, 50)
 def training(facts: Facts) -> Markup | None:
     """Return the figure, or None if the quality was not measured at least twice."""
     curves = {name: facts.curves.get(name, []) for name in CURVES}
+    growing, final = curves.values()
+    if growing and final and final[0][0] < growing[-1][0]:
+        # The final splats began anew, as those of several places do.
+        curves["growing_psnr_db"] = []
     points = [point for curve in curves.values() for point in curve]
     if len(points) < 2:
         return None

@@ -71,7 +71,9 @@ def test_splats_pause_while_a_late_place_needs_the_cores(
     short_film: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
+    monkeypatch.setattr("pipeline.local.runner.MANY_PAUSES", 3)
     monkeypatch.setattr(Prefetch, "delay_s", delay_s)
     blocks = property(lambda _: awaited, lambda *_: None)
     monkeypatch.setattr(Prefetch, "blocks", blocks, raising=False)
@@ -79,6 +81,7 @@ def test_splats_pause_while_a_late_place_needs_the_cores(
     words = ("splat.model=paused", f"splat.still={still}", f"run.threads={cores}")
     splat = splat_stage(short_film, tmp_path, *words, f"splat.calls={tmp_path / 'calls.txt'}")
     assert (float(still.read_text()) > 0.5) == paused
+    assert caplog.text.count("the splats wait") == paused
     assert (splat["state"], splat["losses"]) == ("made", [])
 
 
