@@ -126,7 +126,8 @@ class GrowingModels:
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
         self._refines_given, self._seed = refine_intrinsics, seed
         self._refines = True
-        self._index: Array = np.zeros(0, np.int64)
+        self.index: Array = np.zeros(0, np.int64)
+        """Source index of each keyframe."""
         self._lenses = Lenses()
         self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
@@ -154,7 +155,7 @@ class GrowingModels:
     @property
     def lost(self) -> int:
         """Number of newest keyframes without a pose."""
-        return len(self._index) - self._last_posed() - 1
+        return len(self.index) - self._last_posed() - 1
 
     def add(self, keyframes: Keyframes) -> None:
         """Add the keyframes that are new.
@@ -176,12 +177,12 @@ class GrowingModels:
                 self._join(keyframes, row)
         if not keyframes.growing:
             for place in self._places:
-                self._apply_adjustment(place, keyframes, len(self._index) - 1)
+                self._apply_adjustment(place, keyframes, len(self.index) - 1)
 
     def refine(self, keyframes: Keyframes) -> None:
         """Refine each model as a whole."""
         for place in self._places:
-            self._refine(place, keyframes, len(self._index) - 1)
+            self._refine(place, keyframes, len(self.index) - 1)
             self._converge(place, keyframes)
 
     def of(self, keyframes: Keyframes) -> Self:
@@ -204,7 +205,7 @@ class GrowingModels:
         """
         pairs = self.pairs
         return {
-            "index": self._index,
+            "index": self.index,
             "xy": _concatenated([some.xy for some in self.features], np.float32),
             "descriptors": [some.descriptors for some in self.features],
             "pairs": np.array([(pair.i, pair.j) for pair in pairs], np.int64),
@@ -229,7 +230,7 @@ class GrowingModels:
     def _restore(self, state: dict[str, Any], keyframes: Keyframes) -> None:
         if not np.isin(state["index"], keyframes.index).all():
             return
-        self._index = state["index"]
+        self.index = state["index"]
         features = zip(_split(*state["xy"]), state["descriptors"], strict=True)
         self.features = [Features(xy=xy, descriptors=d) for xy, d in features]
         pairs = zip(state["pairs"].tolist(), _split(*state["inliers"]), strict=True)
@@ -237,7 +238,7 @@ class GrowingModels:
         self._lenses.restore(state["lenses"])
         *attempts, self._tried_join_at = state["tried"]
         self._attempts = Attempts(*attempts)
-        some = select(keyframes, np.isin(keyframes.index, self._index))
+        some = select(keyframes, np.isin(keyframes.index, self.index))
         self._places = [
             PlaceModel(self._model(some, rows, poses), *others)
             for rows, poses, *others in state["places"]
@@ -248,16 +249,16 @@ class GrowingModels:
     def _take_over(self, keyframes: Keyframes) -> Array:
         """Renumber what is known if keyframes are missing; return the new ones."""
         number = {index: row for row, index in enumerate(keyframes.index.tolist())}
-        now = [number.get(index, -1) for index in self._index.tolist()]
-        new = np.flatnonzero(~np.isin(keyframes.index, self._index))
+        now = [number.get(index, -1) for index in self.index.tolist()]
+        new = np.flatnonzero(~np.isin(keyframes.index, self.index))
         if len(new) and new[0] <= max(now, default=-1):
             # Between earlier ones: the result must not depend on which of those arrived before.
-            self._index, self._places, now = self._index[:0], [], []
+            self.index, self._places, now = self.index[:0], [], []
             self.features, self.pairs, self._lenses = [], [], Lenses()
             self._smooth = SmoothedImages()
             self._attempts, self._tried_join_at = Attempts(), 0
             new = np.arange(len(keyframes.index))
-        self._index = keyframes.index
+        self.index = keyframes.index
         if now != list(range(len(now))):
             self._smooth = SmoothedImages()
             features = [Features.none()] * len(number)
@@ -512,7 +513,7 @@ class GrowingModels:
             return False
         if not self._attempts.due():
             return False
-        rows = np.arange(len(self._index))
+        rows = np.arange(len(self.index))
         place = None
         recent = (rows >= max(start, row + 1 - WATCHED)) & (rows <= row)
         if not why_no_motion(select(keyframes, recent)):
@@ -616,7 +617,7 @@ class GrowingModels:
         both = PlaceModel(self._model(keyframes, rows[order], poses), len(rows))
         both.bent, both.judged_at = larger.bent, larger.judged_at
         self._refine(both, keyframes, row)
-        second = np.isin(np.arange(len(self._index)), smaller.rows)
+        second = np.isin(np.arange(len(self.index)), smaller.rows)
         return both if show_one_place(both.model, keyframes, second) else None
 
     def _matches(self, one: PlaceModel, other: PlaceModel) -> Counter[int]:

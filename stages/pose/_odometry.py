@@ -14,8 +14,9 @@ from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.errors import later
 from stages.pose._adjustment import focal_deviation
 from stages.pose._agreement import agreement, posed_features
+from stages.pose._baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._cameras import with_usable_intrinsics
-from stages.pose._failure_reasons import enough_views
+from stages.pose._failure_reasons import enough_views, why_no_motion
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._loops import twins_warning
@@ -155,17 +156,29 @@ class Odometry(StructureFromMotion[C]):
         the spot, they took 45 to 240 s for at most one more keyframe.
         """
         count, models = len(keyframes.index), self._models.of(keyframes)
-        grown = bool(models.all) and enough_views(models.all[0].num_reg_images(), count)
-        stays = grown and not self._maps_again(count)
+        mappings = super().strategies(keyframes, masked=masked)
+        if not models.all:
+            yield from islice(mappings, 1 if count > MOST_MAPPED else None)
+            return
+        evidence = models.evidence(keyframes, pairs_with_baseline(models.all[0], models.pairs))
+        matched = MatchedKeyframes(features=models.features, pairs=models.pairs, evidence=evidence)
+        grown = Attempt(matched=matched, models=models.all, masked=masked)
+        enough = enough_views(grown.views, count)
+        stays = enough and not self._maps_again(count)
         known = stays or keyframes.intrinsics is not None
-        if models.all and (known or focal_deviation(models.all[0]) < MOST_DEVIATION):
-            matched = MatchedKeyframes(
-                features=models.features, pairs=models.pairs, evidence=models.evidence(keyframes)
-            )
-            yield Attempt(matched=matched, models=models.all, masked=masked)
+        if known or focal_deviation(models.all[0]) < MOST_DEVIATION:
+            yield grown
         if not stays:
-            once = grown or count > MOST_MAPPED
-            yield from islice(super().strategies(keyframes, masked=masked), 1 if once else None)
+            for attempt in islice(mappings, 1 if enough or count > MOST_MAPPED else None):
+                yield grown if enough and attempt.views < GOOD_SHARE * grown.views else attempt
+
+    def _why_no_motion(self, keyframes: Keyframes) -> str:
+        """Leave out where the camera rested; people who pass it then may cause most keyframes."""
+        for model in self._models.all:
+            moved = np.isin(keyframes.index, self._models.index[rows_with_baseline(model)])
+            if moved.any() and not why_no_motion(select(keyframes, moved)):
+                return ""
+        return why_no_motion(keyframes)
 
     def _maps_again(self, count: int) -> bool:
         """Return whether so many keyframes of grown places may be matched and mapped again."""

@@ -286,7 +286,7 @@ class StructureFromMotion(ColmapStage[C]):
         Raises:
             PartNotMade: No model; the message gives the reason, with figures.
         """
-        if reason := why_no_motion(keyframes):
+        if reason := self._why_no_motion(keyframes):
             raise PartNotMade(reason)
         best: Attempt | None = None
         masked = keyframes.masks is not None and not np.array_equal(
@@ -319,6 +319,10 @@ class StructureFromMotion(ColmapStage[C]):
             apart=frozenset(i - 1 for i in held.difference(model.reg_image_ids())),
             twins=twins,
         )
+
+    def _why_no_motion(self, keyframes: Keyframes) -> str:
+        """Return why the camera cannot have moved; empty if it may have."""
+        return why_no_motion(keyframes)
 
     def _judged(
         self, attempt: Attempt, keyframes: Keyframes

@@ -110,6 +110,21 @@ def test_where_the_camera_is_lost_another_place_grows(
     assert not [event for event in mapped if isinstance(event, Progress)], "it was mapped again"
 
 
+@pytest.mark.slow
+def test_a_camera_that_rested_for_most_keyframes_keeps_its_place(film: Truth) -> None:
+    """As when people pass before it is picked up."""
+    rows = np.array([0] * 40 + [*range(1, 7)])
+    noisy = film.images[:7][rows] + np.random.default_rng(0).normal(0, 2, (len(rows), 180, 320, 1))
+    keyframes = keyframes_with(noisy.clip(0, 255).astype(np.uint8))
+    model = odometry.Model(odometry.Config(features=400, growth=1, refine=True))
+    model.open(Context())
+    views = model.process(keyframes)
+    assert isinstance(views, Views)
+    assert len(views.index) == len(rows)
+    true = film.T_world_camera[rows]
+    assert trajectory_error(views.T_world_camera, true).percent < 0.3
+
+
 def test_a_camera_at_rest_has_no_place(film: Truth) -> None:
     still = keyframes_with(np.repeat(np.array(film.images[:1]), 12, axis=0))
     model = opened()
