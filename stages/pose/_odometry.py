@@ -152,8 +152,8 @@ class Odometry(StructureFromMotion[C]):
 
         SIFT's was made from few features, extracted at half the size. Where these hardly determine
         the focal length, more of them do: measured on a sideways walk, 1 % instead of 3 % off.
-        Further strategies are for keyframes of which no place has grown: on walks with a turn on
-        the spot, they took 45 to 240 s for at most one more keyframe.
+        Further strategies are for keyframes of which no place has grown: on three films in which
+        the track was lost, they took 46 to 240 s for at most one more keyframe.
         """
         count, models = len(keyframes.index), self._models.of(keyframes)
         mappings = super().strategies(keyframes, masked=masked)
