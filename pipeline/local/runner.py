@@ -80,7 +80,7 @@ FEW_CORES = 4
 enough: Linux moves a waiting thread at once only to a core that runs nothing. Measured on two busy
 cores: in a tenth of the time, the splats had one while the place waited for the other."""
 MANY_PAUSES = 75
-"""Number of such pauses, 15 s in all, at which the user is told."""
+"""Number of pauses (15 s in total) after which a warning is logged."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""

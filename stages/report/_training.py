@@ -24,7 +24,7 @@ def training(facts: Facts) -> Markup | None:
     curves = {name: facts.curves.get(name, []) for name in CURVES}
     growing, final = curves.values()
     if growing and final and final[0][0] < growing[-1][0]:
-        # The final splats began anew, as those of several places do.
+        # The final training restarted from scratch, as it does with several places.
         curves["growing_psnr_db"] = []
     points = [point for curve in curves.values() for point in curve]
     if len(points) < 2:

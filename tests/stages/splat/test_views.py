@@ -203,9 +203,9 @@ def test_the_report_shows_how_the_splats_improved(tmp_path):
     assert early == ["11.54,100.00", "23.08,75.00"], "the axes are 26 s and 24 to 32 dB"
     assert late == ["23.08,75.00", "76.92,25.00", "100.00,6.25"], "it continues the first"
     said["stages"][-1]["curves"]["held_out_psnr_db"] = [[2, 20.0], [26, 31.5]]
-    anew = Page(report(tmp_path, said))
-    assert "while the camera ran" not in anew.text
-    assert [len(line["points"].split()) for line in anew.all("polyline")] == [0, 2]
+    restarted = Page(report(tmp_path, said))
+    assert "while the camera ran" not in restarted.text
+    assert [len(line["points"].split()) for line in restarted.all("polyline")] == [0, 2]
 
 
 @pytest.mark.parametrize(
