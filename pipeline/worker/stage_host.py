@@ -266,7 +266,7 @@ class StageHost:
     def _process(
         self, request: ProcessItem, given: dict[str, Message | Places]
     ) -> Sequence[Message | Places]:
-        """Call `process`; for several places, a new stage for each that none `continues`."""
+        """Call `process`; several places each get a new stage, unless this one `continues`."""
         if not any(isinstance(message, Places) for message in given.values()):
             return self._call(request, lambda stage: stage.process(**given))
         spec, folder = self._specs[request.stage], self._seen(request.location)
