@@ -10,12 +10,20 @@ import os
 import shutil
 import threading
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from pipeline.errors import DiskFull, OutputError
 
-__all__ = ["creating", "disk_errors", "replacing", "replacing_folder", "write_text"]
+__all__ = [
+    "creating",
+    "disk_errors",
+    "link_or_copy",
+    "remove_folder",
+    "replacing",
+    "replacing_folder",
+    "write_text",
+]
 
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 """Of renameat2(2)."""
@@ -124,6 +132,23 @@ def _replace_folder(fresh: Path, path: Path) -> None:
     path.replace(former)
     fresh.replace(path)
     former.replace(fresh)
+
+
+def remove_folder(path: Path) -> None:
+    """Remove a folder, so that no part of it is ever seen under its name; an empty parent too."""
+    temporary = _temporary_beside(path)
+    path.replace(temporary)
+    shutil.rmtree(temporary)
+    with suppress(OSError):
+        path.parent.rmdir()
+
+
+def link_or_copy(source: Path, target: Path) -> None:
+    """Create a hard link, or copy the file where links are not supported."""
+    with suppress(OSError):
+        os.link(source, target)
+        return
+    shutil.copyfile(source, target)
 
 
 def write_text(path: Path, text: str) -> None:

@@ -298,13 +298,13 @@ def _artifacts(planned: PlannedStage, folder: RunFolder) -> list[dict[str, Any]]
     entry = folder.entries.get(planned.name)
     if entry is not None:
         return entry.artifacts
-    return [folder.describe(path, kind) for path, kind in planned.meter.artifacts.items()]
+    return planned.artifacts(folder)
 
 
 def _first_place(folder: RunFolder, artifacts: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Link the files of the largest place into `places/0`, if there are other places."""
     paths = [Path(artifact["path"]) for artifact in artifacts]
-    others = {path.relative_to(Path(*path.parts[:2])) for path in paths if path.parts[0] == PLACES}
+    others = {Path(*path.parts[2:]) for path in paths if path.parts[0] == PLACES and path.parts[2:]}
     first = folder.path / PLACES / "0"
     shutil.rmtree(first, ignore_errors=True)
     for path in others & set(paths):

@@ -9,13 +9,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 from pipeline.contract.events import Artifact, Event, Loss, Metric, Progress, Serving, Warn
 from pipeline.contract.messages import DepthMaps, Message, Points, Splats, Views
 from pipeline.contract.stage import Context
 
-__all__ = ["MOST_PLACES", "PLACES", "Places", "by_type", "context_of_place", "folder_of_place"]
+__all__ = [
+    "EARLIER",
+    "MOST_PLACES",
+    "PLACES",
+    "Places",
+    "by_type",
+    "context_of_place",
+    "earlier_places",
+    "folder_of_place",
+]
 
 PLACE_LEVEL = (Views, DepthMaps, Points, Splats)
 """Message types that concern a single place."""
@@ -25,6 +35,9 @@ MOST_PLACES = 8
 
 PLACES = "places"
 """Subfolder of the run folder for all places except the first."""
+
+EARLIER = "earlier-"
+"""Beginning of the name of a folder in it that holds a place which a camera has left."""
 
 
 @dataclass(frozen=True)
@@ -61,6 +74,11 @@ def by_type(messages: Iterable[Message | Places]) -> dict[type, Any]:
 def folder_of_place(number: int) -> str:
     """Return the folder of a place relative to the run folder, `.` for place 0."""
     return f"{PLACES}/{number}" if number else "."
+
+
+def earlier_places(folder: Path) -> list[Path]:
+    """Return the folders of the places that the camera of a run has left."""
+    return sorted((folder / PLACES).glob(f"{EARLIER}[1-9]"))
 
 
 def context_of_place(context: Context, number: int, arguments: Mapping[str, Any]) -> Context:

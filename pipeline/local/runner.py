@@ -224,6 +224,11 @@ class LocalRunner:
         """Return whether the finished place has waited too long for earlier states."""
         return time.monotonic() > self._finished_at + SPLAT_PATIENCE_S
 
+    @property
+    def finished(self) -> bool:
+        """Whether the files of the finished place are written, except for its splats."""
+        return self._finished_at < math.inf
+
     def short_of_time(self) -> bool:
         """Return whether the growing place needs every core, and does not wait for the splats."""
         waits = self._splats is not None and self._splats.blocks
@@ -419,6 +424,9 @@ class _StageRunner:
             getattr(message, "growing", False) for message in item.values()
         )
         if self._growing and (time.monotonic() < self._again_at or self._runner.overdue()):
+            return
+        if self._growing and self._runner.finished and not self._planned.link.ports.makes:
+            # Its splats are in another world than these files.
             return
         if was_growing:
             # Only what is said of the latest state of the place counts.

@@ -49,9 +49,14 @@ class PlannedStage:
     def finalize(self, folder: RunFolder, kept: list[str] | None = None) -> None:
         """Record the stage's end in the ledger, unless it crashed and must be retried."""
         if self.clean:
-            artifacts = [folder.describe(p, kind) for p, kind in self.meter.artifacts.items()]
+            artifacts = self.artifacts(folder)
             folder.record(self.name, Entry(self.key, self.state, self.meter, kept or [], artifacts))
             folder.clear_scratch(self.name)
+
+    def artifacts(self, folder: RunFolder) -> list[dict[str, Any]]:
+        """Describe what it has written; files of a place that a camera has left may be gone."""
+        written = self.meter.artifacts.items()
+        return [folder.describe(p, kind) for p, kind in written if (folder.path / p).exists()]
 
     @property
     def makes_shown(self) -> str:

@@ -44,6 +44,8 @@ SAME_SCALE = 5e-4
 """Change of that scale below which the map stays, and need not be copied."""
 KEPT = 3 * BESIDE
 """Number of newest views whose estimates are kept."""
+LEFT_BYTES = 150_000_000
+"""Memory for the maps of places that the camera has left: 160 maps of 640x360."""
 MOVED, TURNED, ZOOMED = 0.02, 0.001, 0.005
 """Changes of a view relative to the one before it from which its depth is estimated again:
 translation as a share of their distance, rotation in rad, and focal length as a share."""
@@ -66,6 +68,8 @@ class GrowingDepth:
         """With which each map was made."""
         self._estimates: dict[int, tuple[Estimates, Camera]] = {}
         """What the newest maps were made from, and with which cameras."""
+        self._left: list[dict[int, tuple[npt.NDArray[np.float32], Camera]]] = []
+        """Maps and their cameras of each place that the camera has left, the latest last."""
         self._stack = GrowingStack()
 
     def update(self, views: Views, *, late: bool = False) -> npt.NDArray[np.float32]:
@@ -85,6 +89,7 @@ class GrowingDepth:
             PartNotMade: No view has depth; see `PhotometricDepth.depth`.
         """
         index = views.index.tolist()
+        self._change_place(set(index))
         before = np.roll(views.T_world_camera, 1, axis=0)
         steps = invert(before) @ views.T_world_camera
         # The first view has the last one before it, which is another one every time.
@@ -109,6 +114,21 @@ class GrowingDepth:
         self._cameras = {i: self._cameras[i] for i in self._maps}
         unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
         return self._stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
+
+    def _change_place(self, index: set[int]) -> None:
+        """Put aside the maps of a place that was left, and take up those of one that is back."""
+        if self._maps and index.isdisjoint(self._maps):
+            self._left.append({i: (self._maps[i], self._cameras[i]) for i in self._maps})
+            self._maps, self._cameras = {}, {}
+        for place in self._left:
+            for i in index & place.keys():
+                self._maps[i], self._cameras[i] = place[i]
+        self._left = [place for place in self._left if index.isdisjoint(place)]
+        sizes = [sum(depth.nbytes for depth, _ in place.values()) for place in self._left]
+        while sum(sizes) > LEFT_BYTES:
+            # A small place is soon estimated again, and is often a false start.
+            smallest = sizes.index(min(sizes))
+            del self._left[smallest], sizes[smallest]
 
     def _estimate(
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
@@ -12,7 +10,7 @@ import numpy as np
 import numpy.typing as npt
 from pydantic import Field
 
-from pipeline.atomic import disk_errors
+from pipeline.atomic import disk_errors, link_or_copy
 from pipeline.contract import Context, Frames, Motion, Options, Stage
 from stages.export._publish import publish_folder
 from stages.export._scratch import Scratch
@@ -66,7 +64,7 @@ class Model(Stage[Config]):
         if self._last_ns >= 0:
             with publish_folder(self, "flow", "flow fields") as folder:
                 for field in (self._scratch.folder() / "fields").iterdir():
-                    _link(field, folder / field.name)
+                    link_or_copy(field, folder / field.name)
 
     def snapshot(self) -> dict[str, Any] | None:
         """Return the position in the stream; the fields are in the scratch folder."""
@@ -82,14 +80,6 @@ class Model(Stage[Config]):
         """Remove temporary files."""
         if hasattr(self, "_scratch"):
             self._scratch.close()
-
-
-def _link(source: Path, target: Path) -> None:
-    """Create a hard link, or copy the file where links are not supported."""
-    with suppress(OSError):
-        os.link(source, target)
-        return
-    shutil.copyfile(source, target)
 
 
 def write_flo(path: Path, flow: npt.NDArray[np.float32]) -> None:

@@ -38,14 +38,19 @@ class Model(Stage[Config]):
         super().__init__(config)
         self._latest = deque[tuple[Points, Objects | None]](maxlen=1)
         self._rewriter: Rewriter | None = None
+        self._first: list[int] | None = None
+        """Source index of the first view of the last state."""
 
     def process(
         self, points: Points, objects: Objects | None = None, views: Views | None = None
     ) -> None:
         """Write the mesh, if the message contains one."""
         growing = views is not None and views.growing
-        if not growing:
+        first = None if views is None else views.index[:1].tolist()
+        if not growing or first != self._first:
+            # The mesh in the folder is in another world than the cameras, and must not stay.
             self.close()
+        self._first = first
         if points.vertices is None or points.triangles is None:
             return
         if self._rewriter is not None:

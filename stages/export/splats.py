@@ -5,13 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import ClassVar, Literal
 
-from pipeline.contract import Options, Splats, Stage
+from pipeline.contract import Options, Splats, Stage, Views
 from stages._formats.gaussian_encoding import writable
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.gaussian_ply_writer import write_gaussian_ply
+from stages.export._place_folders import holds
 from stages.export._publish import publish
 
 __all__ = ["Config", "Model"]
+
+FILE = "splats.ply"
 
 
 class Config(Options):
@@ -23,12 +26,23 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
-    def process(self, splats: Splats) -> None:
-        """Write the scene."""
-        kept = writable(self, splats, "splats.ply")
-        with publish(self, "splats.ply", "splats") as path:
+    def process(self, splats: Splats, views: Views | None = None) -> None:
+        """Write the scene, unless the camera has left its place while it was trained."""
+        folder = self.context.folder
+        assert folder is not None, "exporters are opened with a run folder"
+
+        def outdated() -> bool:
+            return views is not None and views.growing and not holds(folder, views)
+
+        if outdated():
+            return
+        kept = writable(self, splats, FILE)
+        with publish(self, FILE, "splats") as path:
             write_gaussian_ply(path, kept)
+        if outdated():
+            # The files of the place are written by another thread.
+            (folder / FILE).unlink(missing_ok=True)
 
     def read(self, folder: Path) -> Splats:
         """Read `splats.ply` of a run folder; it does not contain the cameras."""
-        return read_splats(folder / "splats.ply", self.warn)
+        return read_splats(folder / FILE, self.warn)

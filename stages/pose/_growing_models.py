@@ -576,7 +576,6 @@ class GrowingModels:
             return
         here = self._places[-1]
         for place in self._places[:-1]:
-            # The larger one keeps its world.
             smaller, larger = sorted((place, here), key=lambda one: len(one.rows))
             if not self._matches(larger, smaller):
                 continue
@@ -609,11 +608,13 @@ class GrowingModels:
                 break
         if to_larger is None:
             return None
-        moved = PlaceModel(copy(smaller.model), 0)
-        moved.model.transform(to_larger)
-        rows = np.concatenate([larger.rows, smaller.rows])
+        # The one that began first keeps its world, as `Views.incremental` promises.
+        first, later = sorted((larger, smaller), key=lambda one: one.rows[0])
+        moved = PlaceModel(copy(later.model), 0)
+        moved.model.transform(to_larger if later is smaller else to_larger.inverse())
+        rows = np.concatenate([first.rows, later.rows])
         order = np.argsort(rows)
-        poses = np.concatenate([larger.T_camera_world, moved.T_camera_world])[order]
+        poses = np.concatenate([first.T_camera_world, moved.T_camera_world])[order]
         both = PlaceModel(self._model(keyframes, rows[order], poses), len(rows))
         both.bent, both.judged_at = larger.bent, larger.judged_at
         self._refine(both, keyframes, row)

@@ -41,7 +41,7 @@ class Grown:
     reach: float
     """Typical distance from a camera to what it sees, in world units."""
     drawn: dict[int, int]
-    """Number of training steps on each frame of this and earlier states."""
+    """Number of training steps on each frame of this and earlier states of the place."""
     steps: int
     """Number of training steps in all states."""
     cpu_s: float
@@ -80,6 +80,10 @@ class Grown:
         """Return whether the views are the same state of a growing place again."""
         same = views.growing and np.array_equal(self.index, views.index)
         return same and np.array_equal(self.T_world_camera, views.T_world_camera)
+
+    def common(self, views: Views) -> int:
+        """Return how many of the views it was trained on."""
+        return int(np.isin(self.index, views.index).sum())
 
     def drawn_of(self, views: Views) -> npt.NDArray[np.int64]:
         """Return the number of training steps on each view so far, [K]."""

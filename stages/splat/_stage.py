@@ -52,6 +52,8 @@ class SplatStage(Stage[O]):
         super().open(context)
         self._backend = None if context.grows else self._new_backend()
         self._grown: Grown | None = None
+        self._left: Grown | None = None
+        """The Gaussians of the largest place that the camera has left, in case it returns."""
         self._snapshot_at = -math.inf
         """When the next snapshot is due (`time.monotonic`, s)."""
         # On Linux, niceness is that of a thread: what follows the stream has the usual one.
@@ -90,7 +92,8 @@ class SplatStage(Stage[O]):
             self._backend.close()
             self._backend = None
         self._backend = self._backend or self._new_backend()
-        grown, self._grown = self._grown, None
+        self._change_place(views)
+        grown, self._grown, self._left = self._grown, None, None
         return Session(self, self._backend, views, points, grown).run()
 
     def snapshot(self) -> dict[str, Any] | None:
@@ -113,11 +116,19 @@ class SplatStage(Stage[O]):
         torch.set_num_threads(1)
         return self.backend(self.context)
 
+    def _change_place(self, views: Views) -> None:
+        """Continue the Gaussians that share most views with these; keep those of another place."""
+        known = [one for one in (self._grown, self._left) if one is not None]
+        others = [one for one in known if not one.common(views)]
+        self._left = max(others, key=lambda one: len(one.index), default=None)
+        self._grown = max(known, key=lambda one: one.common(views), default=None)
+
     def _train_on(self, views: Views, points: Points) -> Splats:
         """Train the Gaussians so far for a moment."""
         from stages.splat._session import Session
 
         self._backend = self._backend or self._new_backend()
+        self._change_place(views)
         session = Session(self, self._backend, views, points, self._grown)
         splats = session.run()
         self._grown = session.grown()

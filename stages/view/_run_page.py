@@ -6,8 +6,8 @@ from pathlib import Path
 
 import viser
 
-from pipeline.contract.places import PLACES
-from stages.view._run_panel import LARGEST, RunPanel
+from pipeline.contract.places import EARLIER, PLACES
+from stages.view._run_panel import MAIN, RunPanel
 from stages.view._run_scene import RunScene
 
 __all__ = ["RunPage"]
@@ -46,7 +46,10 @@ class RunPage:
         root = self._source.resolve()
         if root.parent.name == PLACES:
             root, self._place = root.parents[1], self._place or root.name
-        place = root if self._place in (None, LARGEST) else root / PLACES / self._place
+        place = root if self._place in (None, MAIN) else root / PLACES / self._place
+        if place.name.startswith(EARLIER) and place != root and not place.is_dir():
+            # The camera has returned to it, or has stopped.
+            self._place, place = MAIN, root
         if place != self._shown:
             self._shown = place
             self._server.scene.reset()
@@ -72,7 +75,7 @@ class RunPage:
             self.scene,
             title=title,
             compared=compared,
-            place=self._place or LARGEST,
+            place=self._place or MAIN,
             choose_place=self.choose,
         )
 

@@ -15,7 +15,7 @@ import viser
 from PIL import Image
 
 from pipeline.contract.event_feed import FEED
-from pipeline.contract.places import PLACES
+from pipeline.contract.places import PLACES, earlier_places
 from stages.view._changes import Changes
 from stages.view._run_moments import VIDEOS, RunMoments, ShownMoment
 from stages.view._run_scene import RunScene
@@ -35,8 +35,8 @@ EVENT_BYTES = 1 << 15
 """Read from the end of the file, where the latest are: about 200 events."""
 EVENTS_SHOWN = 50
 
-LARGEST = "0 (largest)"
-"""Name of the place in the run folder itself."""
+MAIN = "0 (main)"
+"""Name of the place in the run folder itself: where the camera is, and in the end the largest."""
 STEP_S = 0.1
 """Step of the time slider."""
 PICTURE_PX = 640
@@ -55,7 +55,7 @@ class RunPanel:
         scene: Its layers get a switch each.
         title: Name of the run.
         compared: Another run to switch to, with its name.
-        place: The place that the scene shows: `LARGEST`, or the name of its folder.
+        place: The place that the scene shows: `MAIN`, or the name of its folder.
         choose_place: Called with another one, to show it.
     """
 
@@ -67,7 +67,7 @@ class RunPanel:
         *,
         title: str,
         compared: tuple[str, RunScene] | None = None,
-        place: str = LARGEST,
+        place: str = MAIN,
         choose_place: Callable[[str], None] = lambda _: None,
     ) -> None:
         self._server, self._folder, self._scene = server, folder, scene
@@ -97,7 +97,7 @@ class RunPanel:
             self._shown = gui.add_dropdown("Run", names, initial_value=title)
             self._shown.on_update(lambda _: self._show_layers())
         self._moments: RunMoments | None = None
-        self._places = gui.add_dropdown("Place", (LARGEST,), visible=False)
+        self._places = gui.add_dropdown("Place", (MAIN,), visible=False)
         self._place = place
         self._places.on_update(lambda _: choose_place(self._places.value))
 
@@ -124,10 +124,11 @@ class RunPanel:
             *self._scene.problems.values(),
         ]
         others = [path.name for path in (self._folder / PLACES).glob("[1-9]*")]
-        places = (LARGEST, *sorted((name for name in others if name.isdecimal()), key=int))
+        numbered = sorted((name for name in others if name.isdecimal()), key=int)
+        places = (MAIN, *numbered, *(path.name for path in earlier_places(self._folder)))
         if places != self._places.options:
             self._places.options = places
-            self._places.value = self._place
+            self._places.value = self._place if self._place in places else MAIN
             self._places.visible = len(places) > 1
         content = "".join(f"<div>{html.escape(line)}</div>" for line in lines if line)
         content = f'<div style="padding: 0.5em 1em">{content}</div>'

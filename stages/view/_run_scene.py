@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +47,19 @@ HALF_MAX = 6e4
 """Just below the largest 16-bit float, the type in which viser sends covariances."""
 
 
+@dataclass(frozen=True)
+class _ShownSplats:
+    """Splats as they were read."""
+
+    node: viser.GaussianSplatHandle
+    unit: float
+    """Scale of the node."""
+    xyz: Array
+    """Centers of the solid ones, [N, 3]."""
+    cameras: RunCameras | None
+    """The cameras of the run at that time."""
+
+
 class RunScene:
     """Surface, splats and cameras; each is replaced when its file is.
 
@@ -77,6 +90,7 @@ class RunScene:
         self._changes = Changes(folder)
         self._xyz = np.empty((0, 3), np.float32)
         self._splats_xyz = self._xyz
+        self._shown_splats: _ShownSplats | None = None
         self._view: Overview | None = None
         self._framed_splats = False
         self._frusta: dict[int, viser.CameraFrustumHandle] = {}
@@ -136,6 +150,7 @@ class RunScene:
                 except UsageError as error:
                     self.problems[names[0]] = str(error)
         if changed:
+            self._move_splats()
             # The run that it is compared with chooses the view.
             if self._beside is None:
                 self._frame()
@@ -188,7 +203,7 @@ class RunScene:
         path = self._folder / SPLATS
         splats = read_splats(path) if path.is_file() else None
         if splats is None or len(splats.means) == 0:
-            self._splats_xyz = np.empty((0, 3), np.float32)
+            self._splats_xyz, self._shown_splats = np.empty((0, 3), np.float32), None
             self._server.scene.remove_by_name(f"{self._root}/splats/gaussians")
             return
         splats = _most_important(splats, self._most_splats)
@@ -205,7 +220,7 @@ class RunScene:
         deviation = np.exp(np.clip(splats.log_scales.astype(np.float64), -30, 30))
         unit = float(deviation.max()) / np.sqrt(HALF_MAX)
         axes = turn @ rotation_from_wxyz(splats.quats) * (deviation / unit)[:, None, :]
-        self._server.scene.add_gaussian_splats(
+        node = self._server.scene.add_gaussian_splats(
             f"{self._root}/splats/gaussians",
             centers=splats.means / unit,
             covariances=axes @ np.swapaxes(axes, 1, 2),
@@ -213,6 +228,19 @@ class RunScene:
             opacities=opacity_bytes(splats)[:, None],
             scale=unit,
         )
+        self._shown_splats = _ShownSplats(node, unit, self._splats_xyz, self.cameras)
+
+    def _move_splats(self) -> None:
+        """Let the splats follow the cameras: a finished place has other axes and another scale."""
+        shown = self._shown_splats
+        if shown is None or shown.cameras is None or self.cameras is None:
+            return
+        fit = None if self.cameras is shown.cameras else aligned(shown.cameras, self.cameras)
+        if fit is not None:
+            self._splats_xyz = fit.points(shown.xyz).astype(np.float32)
+            with self._server.atomic():
+                shown.node.wxyz, shown.node.position = quaternion_wxyz(fit.R), fit.t
+                shown.node.scale = fit.scale * shown.unit
 
     def _posed(self) -> Cameras | None:
         if self.cameras is None:

@@ -9,7 +9,7 @@ import pytest
 from pipeline.contract import Context, DepthMaps, Metric, Progress, Views
 from pipeline.contract.stage import find, options_of, ports
 from pipeline.errors import PartNotMade
-from stages.depth import multiview
+from stages.depth import _growing_depth, multiview
 from stages.depth._growing_depth import GrowingDepth, select_views
 from stages.depth._photometric_depth import Estimates
 from tests.support.posed import posed_views
@@ -227,11 +227,23 @@ def test_only_what_is_new_or_has_moved_is_estimated_again(views: Views) -> None:
         assert maps[:, 0, 0].tolist() == [3] * 2 + [2] * 8
 
 
-def test_a_place_that_is_left_and_seen_again_is_estimated_again(views: Views) -> None:
+@pytest.mark.parametrize("last", [range(4), range(8)], ids=["returns", "joined"])
+def test_a_place_that_was_left_keeps_its_depth(views: Views, last: range) -> None:
     growing = GrowingDepth(Counter())
-    for rows in (range(3), range(5, 8), range(3)):
+    for rows in (range(3), range(5, 8), last):
         maps = growing.update(part(views, list(rows), growing=True))
-    assert maps[:2, 0, 0].tolist() == [3] * 2
+    assert maps[:2, 0, 0].tolist() == [1] * 2
+
+
+def test_the_depth_of_places_that_were_left_takes_bounded_memory(
+    views: Views, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_growing_depth, "LEFT_BYTES", 2 * 4 * views.images[0, :, :, 0].size)
+    growing = GrowingDepth(Counter())
+    for rows in (range(2), range(2, 5), range(5, 8)):
+        growing.update(part(views, list(rows), growing=True))
+    # The larger of the first two fits.
+    assert [sorted(place) for place in growing._left] == [views.index[2:4].tolist()]
 
 
 def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> None:

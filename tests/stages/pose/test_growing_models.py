@@ -105,13 +105,17 @@ def test_a_snapshot_continues_the_model(keyframes: Keyframes) -> None:
 def test_places_are_joined_when_the_camera_returns(film: Truth) -> None:
     shown = [*range(9), *range(17, VIEWS), *range(7)]
     both = keyframes_with(np.stack([film.images[i] for i in shown]))
-    models, places = grown(), list[int]()
-    for end in range(8, len(shown) + 1, 3):
+    models, places = grown(select(both, np.arange(len(shown)) < 8)), list[int]()
+    first = poses(models)
+    for end in range(11, len(shown) + 1, 3):
         models.add(select(both, np.arange(len(shown)) < end))
         places.append(len(models.all))
     assert max(places) == 2
     assert places[-1] == 1
     found = poses(models)
+    # The second place is the larger one, and is moved into the world of the first.
+    length = np.linalg.norm(first[-1, :3, 3] - first[0, :3, 3])
+    assert np.abs(found[: len(first), :3, 3] - first[:, :3, 3]).max() < 0.1 * length
     assert len(found) == end
     assert trajectory_error(found, film.T_world_camera[shown[:end]]).percent < 0.5
 

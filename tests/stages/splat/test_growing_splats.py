@@ -254,6 +254,21 @@ def test_training_goes_on_after_the_stream(grown: Any) -> None:
 
 
 @pytest.mark.slow
+def test_the_splats_of_a_place_continue_when_the_camera_returns(grown: Any) -> None:
+    stage, _, points = grown
+    first = replace(select_views(room(), range(17)), growing=True)
+    drawn = stage._grown.drawn
+    other = select_views(first, range(5))
+    stage.process(replace(other, index=other.index + 1000), points)
+    # If the two were joined, the views of the first would need splats of their own.
+    assert len(stage._grown.new_in(first)) == 17
+    stage.process(first, points)
+    assert stage._grown.is_of(first)
+    assert all(stage._grown.drawn[frame] >= steps for frame, steps in drawn.items())
+    assert stage._grown.repeated > 0, "it is the same state again"
+
+
+@pytest.mark.slow
 def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
     """The splats have grown on all but the left of the room, where there is no surface."""
     _, views, splats = splatted.room()

@@ -1,0 +1,142 @@
+"""A camera that changes places: each folder holds one place, and none is lost."""
+
+import json
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from pipeline.chain import wire
+from pipeline.config import load
+from pipeline.contract import Views
+from pipeline.contract.places import MOST_PLACES
+from pipeline.errors import require
+from stages._formats.gaussian_ply_reader import read_splats
+from stages._formats.ply_reader import read_ply
+from stages._rendering.run_cameras import RunCameras
+from stages.export import _renewal
+from tests.support import results, splat_scenes
+
+KITCHEN, HALL, CELLAR = range(0, 6), range(10, 15), range(20, 24)
+EXPORTS = ("earlier_places", "trajectory", "points", "mesh", "colmap", "transforms")
+
+
+def views_of(*places: range, growing: bool = True) -> Views:
+    index = np.concatenate(places)
+    return results.views(len(index), index=index, growing=growing)
+
+
+def write(folder: Path, *places: range, growing: bool = True, surface: bool = True) -> None:
+    """Export a state with new stages, as after a restart; its color is its first frame."""
+    views = views_of(*places, growing=growing)
+    points = [points_of(places[0])] if surface else []
+    for model in EXPORTS:
+        results.export(model, folder, [(views, *points)])
+
+
+def points_of(place: range):
+    plain = results.points()
+    rgb = np.full_like(plain.rgb, place[0])
+    return results.points(rgb=rgb, vertices_rgb=np.full_like(plain.vertices_rgb, place[0]))
+
+
+def train(folder: Path, place: range) -> None:
+    """Export splats; their number is 50 more than the first frame."""
+    results.export("splats", folder, [(views_of(place), splat_scenes.scene(count=50 + place[0]))])
+
+
+def held(folder: Path) -> tuple[list[int], int | None, int | None, int | None]:
+    """Return the frames of the cameras, and the first one by cloud, mesh and splats."""
+    cameras = RunCameras.read(folder)
+    model = require("pycolmap").Reconstruction(folder / "sparse" / "0")
+    assert sorted(f"images/{image.name}" for image in model.images.values()) == list(cameras.files)
+    assert all((folder / file).is_file() for file in cameras.files)
+    surfaces = (folder / name for name in ("points.ply", "mesh.ply"))
+    cloud, mesh = (int(read_ply(path).rgb[0, 0]) if path.exists() else None for path in surfaces)
+    path = folder / "splats.ply"
+    splats = len(read_splats(path).means) - 50 if path.exists() else None
+    return cameras.index.tolist(), cloud, mesh, splats
+
+
+def earlier(folder: Path) -> list[Path]:
+    return sorted(folder.glob("places/earlier-*"))
+
+
+@pytest.fixture
+def run(tmp_path: Path) -> Path:
+    """The camera has left the kitchen, which has splats, for the hall."""
+    write(tmp_path, KITCHEN)
+    train(tmp_path, KITCHEN)
+    write(tmp_path, HALL)
+    return tmp_path
+
+
+def test_a_place_that_was_left_stays_whole(run):
+    assert held(run) == ([*HALL], 10, 10, None)
+    write(run, range(10, 17))
+    assert [held(folder) for folder in earlier(run)] == [([*KITCHEN], 0, 0, 0)]
+    assert len(list((earlier(run)[0] / "images").iterdir())) == len(KITCHEN)
+
+
+def test_splats_that_were_trained_meanwhile_do_not_get_into_another_place(run):
+    train(run, KITCHEN)
+    assert held(run)[3] is None
+    train(run, HALL)
+    train(run, KITCHEN)
+    assert held(run)[3] == 10
+
+
+def test_a_place_without_a_surface_does_not_show_that_of_the_last(run):
+    write(run, CELLAR, surface=False)
+    assert held(run) == ([*CELLAR], None, None, None)
+
+
+def test_the_camera_returns(run):
+    train(run, HALL)
+    write(run, KITCHEN, range(30, 32))
+    assert held(run) == ([*KITCHEN, 30, 31], 0, 0, 0)
+    assert [held(folder) for folder in earlier(run)] == [([*HALL], 10, 10, 10)]
+
+
+def test_joined_places_have_the_splats_of_the_first_whose_world_they_are_in(run):
+    train(run, HALL)
+    write(run, KITCHEN, HALL)
+    train(run, HALL)
+    assert held(run) == ([*KITCHEN, *HALL], 0, 0, 0)
+    assert not (run / "places").exists()
+
+
+def test_finished_places_replace_them(run):
+    write(run, KITCHEN, growing=False)
+    assert [held(folder)[0] for folder in earlier(run)] == [[*HALL]]
+    write(run / "places" / "1", HALL, growing=False)
+    assert [path.name for path in (run / "places").iterdir()] == ["1"]
+
+
+def test_one_that_was_not_finished_is_listed_with_a_warning(run):
+    heard = results.export("earlier_places", run, [(views_of(HALL, growing=False),)])
+    assert heard.artifacts == {"places/earlier-1": "unfinished place"}
+    assert "places/earlier-1" in heard.warnings[0]
+
+
+def test_of_many_places_the_largest_stay(run):
+    for number in range(1, MOST_PLACES + 2):
+        write(run, range(100 * number, 100 * number + 3), surface=False)
+    first = [json.loads((one / "transforms.json").read_text())["frames"] for one in earlier(run)]
+    assert [len(frames) for frames in first] == [6, 5, *[3] * (MOST_PLACES - 3)]
+
+
+def test_the_mesh_of_another_place_is_written_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(_renewal, "WRITING_PAUSE", 1e9)
+    stage, _ = results.opened("export", "mesh", tmp_path)
+    for place in (KITCHEN, KITCHEN, KITCHEN, HALL):
+        stage.process(points_of(place), views=views_of(place))
+    shade = read_ply(tmp_path / "mesh.ply").rgb[0, 0]
+    stage.close()
+    assert shade == 10
+
+
+def test_it_precedes_the_files_of_the_place():
+    links = wire(load(preset="live", uri="rtsp://camera/stream").choices).links
+    exports = [link.choice.model for link in links if link.step == "export" and link.part == 1]
+    assert exports[: len(EXPORTS)] == list(EXPORTS)
