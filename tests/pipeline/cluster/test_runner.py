@@ -208,6 +208,7 @@ def test_no_state_of_a_growing_place_outlasts_several_finished_ones(
         run_source(source, config, out, SilentListener())
     else:
         together(cluster, [(source, out)], *words, preset=presets()["live"])
+    assert sorted(path.name for path in (out / "places").iterdir()) == ["0", "1"]
     for place in (out, out / "places/1"):
         centers = np.loadtxt(place / "trajectory.tum")[:, 1:4]
         frames = json.loads((place / "transforms.json").read_text())["frames"]

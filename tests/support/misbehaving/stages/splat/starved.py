@@ -5,7 +5,10 @@ import time
 from pipeline.contract import Points, Splats, Views
 from stages.splat import scripted
 
-Config = scripted.Config
+
+class Config(scripted.Config):
+    wait_s: float = 30
+    """Time that each state of a growing place takes."""
 
 
 class Model(scripted.Model):
@@ -14,5 +17,5 @@ class Model(scripted.Model):
     def process(self, views: Views, points: Points) -> Splats:
         splats = super().process(views, points)
         if views.growing:
-            time.sleep(30)
+            time.sleep(self.config.wait_s)
         return splats
