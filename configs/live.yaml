@@ -1,6 +1,6 @@
 # A camera for hours: what happens is written while it runs, and the place grows. Memory stays
-# flat: no video of the flow, keyframes that thin out as the stream grows, short splats. Short clips
-# bring events sooner.
+# flat: no video of the flow, a bounded number of keyframes, short splats. Short clips bring events
+# sooner.
 extends: default
 sample: {model: adaptive, max_fps: 10, clip_s: 0.4}
 # A quarter of the time; labels and masks of rendered scenes are still right.
@@ -9,7 +9,7 @@ action: {model: motion, lag_s: 0.4}
 # What never leaves, such as a fan, would never be reported, and its boxes would fill the memory.
 track: {longest_s: 300}
 embed: {model: appearance, fps: 1}
-keyframe: {model: parallax, max_keyframes: 160, max_memory_mb: 300, spacing_s: 0.25}
+keyframe: {model: parallax, max_keyframes: 160, max_memory_mb: 300, spacing_s: 0.25, drop_oldest: true}
 pose: {model: odometry, growth: 1, refine: true}
 splat: {model: cpu, steps: 600, seconds: 60}
 export:

@@ -25,6 +25,7 @@ __all__ = [
     "context_of_place",
     "earlier_places",
     "folder_of_place",
+    "keeps_beginning",
 ]
 
 PLACE_LEVEL = (Views, DepthMaps, Points, Splats)
@@ -38,6 +39,9 @@ PLACES = "places"
 
 EARLIER = "earlier-"
 """Beginning of the name of a folder in it that holds a place which a camera has left."""
+
+BEGINNING = 8
+"""Number of first keyframes of a place of which thinning leaves at least one."""
 
 
 @dataclass(frozen=True)
@@ -74,6 +78,14 @@ def by_type(messages: Iterable[Message | Places]) -> dict[type, Any]:
 def folder_of_place(number: int) -> str:
     """Return the folder of a place relative to the run folder, `.` for place 0."""
     return f"{PLACES}/{number}" if number else "."
+
+
+def keeps_beginning(before: Iterable[int], now: Iterable[int]) -> bool:
+    """Return whether a state continues the whole of an earlier one, by their source indices.
+
+    It does not if it is another place, or if the oldest keyframes were dropped.
+    """
+    return not set(sorted(before)[:BEGINNING]).isdisjoint(now)
 
 
 def earlier_places(folder: Path) -> list[Path]:

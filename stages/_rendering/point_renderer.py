@@ -207,7 +207,7 @@ def spaced_size(xyz: Array, radius: float) -> float:
     from scipy.spatial import cKDTree  # describing a viewer must not load it
 
     usual = point_size(xyz, radius)
-    some = xyz[:: -(-len(xyz) // MOST_SAMPLED)]
+    some = xyz[:: max(1, -(-len(xyz) // MOST_SAMPLED))]
     if len(some) <= NEIGHBOR:
         return usual
     away = cKDTree(some).query(some[:: -(-len(some) // QUERIES)], k=NEIGHBOR + 1)[0][:, NEIGHBOR]

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from pipeline.contract import Views
-from pipeline.contract.places import earlier_places
+from pipeline.contract.places import earlier_places, keeps_beginning
 
 __all__ = ["CAMERAS", "holds", "images_in", "keyframes_in"]
 
@@ -36,4 +36,4 @@ def holds(folder: Path, views: Views) -> bool:
     index, here = set(views.index.tolist()), keyframes_in(folder)
     if here and (index.isdisjoint(here) or min(here) < min(index)):
         return False
-    return all(index.isdisjoint(keyframes_in(other)) for other in earlier_places(folder))
+    return not any(keeps_beginning(keyframes_in(other), index) for other in earlier_places(folder))

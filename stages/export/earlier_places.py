@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing_folder
-from pipeline.contract import Artifact, Options, Points, Stage, Views
-from pipeline.contract.places import EARLIER, MOST_PLACES, PLACES, earlier_places
+from pipeline.contract import Artifact, Context, Options, Points, Stage, Views
+from pipeline.contract.places import EARLIER, MOST_PLACES, PLACES, earlier_places, keeps_beginning
 from stages.export._place_folders import CAMERAS, images_in, keyframes_in
 
 __all__ = ["Config", "Model"]
@@ -21,6 +21,10 @@ __all__ = ["Config", "Model"]
 SURFACE, SPLATS = ("points.ply", "mesh.ply"), "splats.ply"
 FILES = (CAMERAS, "trajectory.tum", *SURFACE, SPLATS)
 MODEL = "sparse/0"
+PRUNED = (
+    f"the camera has left more than {MOST_PLACES - 1} places: small and old ones are deleted; "
+    "with --split, every part keeps its own"
+)
 
 
 class Config(Options):
@@ -30,11 +34,17 @@ class Config(Options):
 class Model(Stage[Config]):
     """Keeps cameras, images, surface and splats of a place when another one replaces it.
 
-    The files are hard links, so this takes milliseconds. A folder is removed when a later state, or
-    a finished place, has some of its keyframes. Of more than `MOST_PLACES`, the smallest goes.
+    The same holds when the oldest keyframes of a long way are dropped. The files are hard links,
+    so this takes milliseconds. A folder is removed when a later state, or a finished place,
+    continues it from its beginning.
     """
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
+
+    def open(self, context: Context) -> None:
+        """Start with the folders that there are."""
+        super().open(context)
+        self._pruned = False
 
     def process(self, views: Views, points: Points | None = None) -> None:
         """Prepare the folder for the files of these views."""
@@ -45,11 +55,11 @@ class Model(Stage[Config]):
         root = folder.parents[1] if further else folder
         index, here = set(views.index.tolist()), keyframes_in(folder)
         earlier = {other: keyframes_in(other) for other in earlier_places(root)}
-        again = [other for other, some in earlier.items() if not index.isdisjoint(some)]
+        again = [other for other, some in earlier.items() if keeps_beginning(some, index)]
         with disk_errors(folder):
+            if here and not keeps_beginning(here, index) and here not in earlier.values():
+                _keep(folder, root)
             if here and index.isdisjoint(here):
-                if all(here.isdisjoint(some) for some in earlier.values()):
-                    _keep(folder, root)
                 for name in (SPLATS, *(SURFACE if points is None else ())):
                     (folder / name).unlink(missing_ok=True)
                 here = set[int]()
@@ -61,21 +71,34 @@ class Model(Stage[Config]):
             if views.growing or points is not None:
                 for other in again:
                     remove_folder(other)
-            by_size = sorted(earlier_places(root), key=lambda other: -len(images_in(other)))
-            for other in by_size[MOST_PLACES - 1 :]:
-                remove_folder(other)
+            self._prune(root)
 
     def finish(self) -> None:
         """List the places that no finished one has replaced."""
         folder = self.context.folder
         assert folder is not None, "exporters are opened with a run folder"
-        for other in earlier_places(folder):
-            path = other.relative_to(folder).as_posix()
+        paths = [other.relative_to(folder).as_posix() for other in earlier_places(folder)]
+        for path in paths:
             self.context.report(Artifact(path=path, kind="unfinished place"))
+        if paths:
             self.warn(
-                f"{path} is a place as it was when the camera left it: it could not be finished, "
-                "so it is neither refined nor checked"
+                f"{', '.join(paths)}: not part of a finished place; kept as it was when the camera "
+                "left it, neither refined nor checked"
             )
+        if self._pruned:
+            self.warn(PRUNED)
+
+    def _prune(self, root: Path) -> None:
+        """Remove a folder if there are too many: the oldest of the small ones, else the oldest."""
+        found = {other: keyframes_in(other) for other in earlier_places(root)}
+        if len(found) < MOST_PLACES:
+            return
+        large = max(map(len, found.values())) / 2
+        order = {one: (len(some) > large, min(some, default=0)) for one, some in found.items()}
+        remove_folder(min(order, key=order.__getitem__))
+        if not self._pruned:
+            self._pruned = True
+            self.warn(PRUNED)
 
 
 def _keep(folder: Path, root: Path) -> None:

@@ -9,6 +9,7 @@ import numpy as np
 import numpy.typing as npt
 
 from pipeline.contract import DepthMaps, Views
+from pipeline.contract.places import keeps_beginning
 from stages.fuse._meshes import GrowingMesh
 from stages.fuse._volume import Blocks, DepthImage, Volume
 
@@ -83,7 +84,7 @@ class Grid:
     ) -> bool:
         """Integrate new views and those that moved; return False if another grid is needed.
 
-        That is where most views moved far, or there are too many blocks.
+        That is where most views moved far, the oldest are gone, or there are too many blocks.
 
         Args:
             views: All views so far. What was seen in others stays, unless a view moves there.
@@ -130,10 +131,10 @@ class Grid:
     def _follow(self, views: Views, depth: DepthMaps, farthest: float, again: int) -> bool:
         """Take back views that moved; while the place grows, `again` of them, or all far ones.
 
-        Returns False if most moved far, or none is left.
+        Returns False if most moved far, or the oldest are gone.
         """
         there = {i: row for row, i in enumerate(views.index.tolist()) if i in self._integrated}
-        if self._integrated and not there:
+        if self._integrated and not keeps_beginning(self._integrated, there):
             return False
         self._integrated = {i: self._integrated[i] for i in there}
         voxels = {

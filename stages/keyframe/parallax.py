@@ -91,6 +91,11 @@ class Config(Options):
         description="above this many keyframes the step is made larger; unset: "
         f"{MOST}, and with pose.model=odometry as many as fit into max_memory_mb",
     )
+    drop_oldest: bool = Field(
+        False,
+        description="while a place grows, make the step larger only once, and then drop the older "
+        "half of the keyframes whenever there are too many; export.earlier_places keeps that part",
+    )
     max_memory_mb: int = Field(
         500,
         ge=16,
@@ -103,7 +108,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 3
+    version = 4
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -127,6 +132,7 @@ class Model(Stage[Config]):
             step=SPARSER * self.config.step * (1 - FINE / 2),
             spacing_s=self.config.spacing_s,
             first=self.config.min_keyframes,
+            drops=self.config.drop_oldest,
         )
 
     def process(
@@ -162,7 +168,7 @@ class Model(Stage[Config]):
         if not self.context.grows:
             return None
         limit, delay_s = self._limit(self._keyframes[0]), self.context.delay_s()
-        self._keyframes = self._growing.take(self._keyframes, limit, delay_s)
+        self._take_growing(limit, delay_s)
         at_s = float(frames.pts_ns[-1]) / 1e9
         if at_s >= PATIENCE_S and not self._warned:
             self._warned = True
@@ -179,17 +185,29 @@ class Model(Stage[Config]):
         """Thin the keyframes, and return them."""
         self._end_shot()
         if self.context.grows:
-            self._keyframes = self._growing.take(self._keyframes, self._limit(self._keyframes[0]))
-            if self._growing.thinned:
-                self.warn(
-                    "there are more keyframes than keyframe.max_keyframes or max_memory_mb allows: "
-                    "they are farther apart, and the place is less exact"
-                )
+            self._take_growing(self._limit(self._keyframes[0]))
         kept = self._growing.frames
         if len(kept) < ENOUGH * self.config.min_keyframes:
             kept = self._thin_to_step()
         self.measure("keyframes_count", len(kept))
         return self._message(kept, growing=False)
+
+    def _take_growing(self, limit: int, delay_s: float = 0.0) -> None:
+        """Choose among the new frames; warn when there are too many for the first time."""
+        growing = self._growing
+        thinned_before, dropped_before = growing.thinned, growing.dropped
+        self._keyframes = growing.take(self._keyframes, limit, delay_s)
+        if growing.thinned and not thinned_before:
+            self.warn(
+                "there are more keyframes than keyframe.max_keyframes or max_memory_mb allows: "
+                "they are farther apart, and the place is less exact"
+            )
+        if growing.dropped and not dropped_before:
+            self.warn(
+                f"the camera has seen more than {limit} keyframes can hold: the oldest are dropped "
+                "from now on, and only the last stretch is finished when it stops; for all of a "
+                "long way, raise keyframe.max_keyframes and max_memory_mb, or use --split 90s"
+            )
 
     def _ignored(self, kept: list[CandidateFrame]) -> Array | None:
         """Return the pixels that do not show the scene, bool [K, H, W]; None if all do."""

@@ -287,7 +287,7 @@ class GrowingModels:
             place.adjustment.apply(place.model)
         model = self._model(keyframes, rows[left], place.T_camera_world[left])
         refined_at = min(place.refined_at, int(left.sum()))
-        return replace(place, model=model, refined_at=refined_at, adjustment=None)
+        return replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
 
     def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
         """Return the model that the matches and these poses determine."""

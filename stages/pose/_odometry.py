@@ -73,7 +73,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 10
+    version = 11
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -83,8 +83,8 @@ class Odometry(StructureFromMotion[C]):
     def open(self, context: Context) -> None:
         """Start without a place."""
         super().open(context)
-        self._passed_on = 0, -1
-        """Number of keyframes of the place that was passed on last, and its first image."""
+        self._passed_on: Array = np.zeros(0, np.int64)
+        """Source indices of the keyframes of the place that was passed on last."""
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
         self._undistorted = UndistortedKeyframes()
@@ -125,14 +125,15 @@ class Odometry(StructureFromMotion[C]):
 
     def _grown(self, model: pycolmap.Reconstruction) -> bool:
         """Return whether a place has grown enough to pass it on."""
-        count, first = model.num_reg_images(), min(model.reg_image_ids())
-        last, last_first = self._passed_on
-        if first != last_first:
+        index, before = self._models.index[np.sort(model.reg_image_ids()) - 1], self._passed_on
+        # Keyframes that were thinned out since do not count.
+        last = np.isin(before, index).sum()
+        if index[0] not in before[:1]:
             last = EARLIEST // 2 if self.config.growth >= EXACT else 0
-        grown = (count, first) != self._passed_on and count >= self.config.growth * last
+        grown = not np.array_equal(index, before) and len(index) >= self.config.growth * last
         if grown:
-            self._passed_on = count, first
-        return grown
+            self._passed_on = index
+        return bool(grown)
 
     def snapshot(self) -> dict[str, Any]:
         """Return features, matches and models."""

@@ -14,8 +14,10 @@ from scipy.spatial import cKDTree
 from torch import Tensor
 
 from pipeline.contract import Views
+from pipeline.contract.places import keeps_beginning
 from stages._gaussians.turned_harmonics import turned_harmonics
 from stages._geometry.transforms import align_sim3, quaternion_wxyz
+from stages.splat._frozen import within_sight
 
 __all__ = ["Grown"]
 
@@ -41,7 +43,7 @@ class Grown:
     reach: float
     """Typical distance from a camera to what it sees, in world units."""
     drawn: dict[int, int]
-    """Number of training steps on each frame of this and earlier states of the place."""
+    """Number of training steps on each frame of that state, in it and earlier ones."""
     steps: int
     """Number of training steps in all states."""
     cpu_s: float
@@ -90,7 +92,7 @@ class Grown:
         return np.array([self.drawn.get(frame, 0) for frame in views.index.tolist()], np.int64)
 
     def new_in(self, views: Views) -> npt.NDArray[np.int64]:
-        """Return the views whose frames are in no earlier state."""
+        """Return the views whose frames are not in that state."""
         return np.flatnonzero([frame not in self.drawn for frame in views.index.tolist()])
 
     def carried(self, views: Views) -> dict[str, Tensor] | None:
@@ -112,6 +114,11 @@ class Grown:
         moved = (before != after).any(axis=(1, 2)) | (scale != 1)
         for k in np.flatnonzero(moved):
             _move(parts, np.flatnonzero(owner == k), before[k], after[k], scale)
+        if not keeps_beginning(self.index.tolist(), views.index.tolist()):
+            # What only the dropped views saw would take the room of what is new.
+            every = np.arange(len(views.index))
+            seen = within_sight(parts["means"], views, every, scale * self.reach)
+            parts = {name: part[seen] for name, part in parts.items()}
         return {name: torch.from_numpy(part) for name, part in parts.items()}
 
 

@@ -113,8 +113,7 @@ class Session:
         """Return what the session of the next state begins with."""
         views, trainer = self._views, self.trainer
         before = self._before
-        drawn = dict(before.drawn) if before is not None and before.common(views) else {}
-        drawn |= zip(views.index.tolist(), trainer.training_views.drawn.tolist(), strict=True)
+        drawn = dict(zip(views.index.tolist(), trainer.training_views.drawn.tolist(), strict=True))
         focal_px = views.intrinsics[0, 0, 0] * 320 / max(views.images.shape[1:3])
         gaussians = {name: p.detach() for name, p in trainer.gaussians.items()}
         return Grown(

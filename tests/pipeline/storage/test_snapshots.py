@@ -75,7 +75,7 @@ WHOLE = (
         "splat",
         "splat_video",
     ),
-    *("splats", "spz", "trajectory", "transforms"),
+    *("earlier_places", "splats", "spz", "trajectory", "transforms"),
     *("colmap_text", "compressed_ply", "gltf", "gltf_splats", "kitti", "sog", "usd"),
 )
 """Exports that take a whole stream in one call: nothing to remember between two."""

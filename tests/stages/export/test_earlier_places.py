@@ -1,6 +1,5 @@
 """A camera that changes places: each folder holds one place, and none is lost."""
 
-import json
 from pathlib import Path
 
 import numpy as np
@@ -119,11 +118,28 @@ def test_one_that_was_not_finished_is_listed_with_a_warning(run):
     assert "places/earlier-1" in heard.warnings[0]
 
 
-def test_of_many_places_the_largest_stay(run):
-    for number in range(1, MOST_PLACES + 2):
-        write(run, range(100 * number, 100 * number + 3), surface=False)
-    first = [json.loads((one / "transforms.json").read_text())["frames"] for one in earlier(run)]
-    assert [len(frames) for frames in first] == [6, 5, *[3] * (MOST_PLACES - 3)]
+def test_a_stretch_whose_keyframes_were_dropped_stays(tmp_path):
+    write(tmp_path, range(20))
+    train(tmp_path, range(20))
+    write(tmp_path, range(0, 22, 2))
+    assert not earlier(tmp_path), "these were only thinned"
+    write(tmp_path, range(0, 40, 2))
+    for end in (42, 44):
+        write(tmp_path, range(20, end, 2))
+        train(tmp_path, range(20, end, 2))
+        assert held(tmp_path) == ([*range(20, end, 2)], 20, 20, 20)
+    write(tmp_path, range(20, 44, 2), growing=False)
+    assert [held(folder) for folder in earlier(tmp_path)] == [([*range(0, 40, 2)], 0, 0, 0)]
+
+
+@pytest.mark.parametrize(("length", "first"), [(3, [0, 10, 400]), (6, [200, 300, 400])])
+def test_of_many_places_small_ones_go_first_and_then_the_oldest(run, length, first):
+    for number in range(1, MOST_PLACES + 1):
+        write(run, range(100 * number, 100 * number + length), surface=False)
+    heard = results.export("earlier_places", run, [(views_of(range(5000, 5003)),)])
+    begins = sorted(held(folder)[0][0] for folder in earlier(run))
+    assert (len(begins), begins[:3]) == (MOST_PLACES - 1, first)
+    assert "are deleted" in heard.warnings[0]
 
 
 def test_the_mesh_of_another_place_is_written_at_once(tmp_path, monkeypatch):

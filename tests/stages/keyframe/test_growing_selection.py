@@ -32,8 +32,8 @@ def walk(ways: np.ndarray, first: int = 0, shot: int = 0) -> list[CandidateFrame
     return frames
 
 
-def selected(*, spacing_s: float = 0.0) -> GrowingSelection:
-    return GrowingSelection(step=STEP, spacing_s=spacing_s, first=4)
+def selected(*, spacing_s: float = 0.0, drops: bool = False) -> GrowingSelection:
+    return GrowingSelection(step=STEP, spacing_s=spacing_s, first=4, drops=drops)
 
 
 def test_keyframes_stay_and_frames_between_are_dropped() -> None:
@@ -92,6 +92,30 @@ def test_more_than_fit_are_farther_apart() -> None:
     assert 13 <= len(index) <= 25
     assert index[0] == 0
     assert np.ptp(np.diff(index[:-1])) <= 1
+
+
+def test_a_fast_camera_does_not_double_the_distance_again() -> None:
+    selection = selected(spacing_s=0.25)
+    selection.take(walk(np.arange(0, 7, 0.1)), most=30, delay_s=60.0)
+    assert selection.thinned
+    assert np.diff([frame.index for frame in selection.frames])[-4:].tolist() == [2] * 4
+
+
+def test_the_oldest_are_dropped_instead_of_thinning_twice() -> None:
+    frames = walk(np.arange(0, 14, 0.1))
+    selection, resumed = selected(drops=True), selected(drops=True)
+    selection.take(frames[:40], most=24)
+    assert (selection.thinned, selection.dropped) == (True, False)
+    selection.take(frames[:70], most=24)
+    resumed.restore(selection.snapshot({frame: n for n, frame in enumerate(frames)}), frames)
+    assert resumed.dropped
+    for one in (selection, resumed):
+        one.take(frames, most=24)
+        assert one.due()
+        index = np.array([frame.index for frame in one.frames])
+        assert 12 <= len(index) <= 24
+        assert index[-1] >= 138
+        assert set(np.diff(index).tolist()) == {2}
 
 
 def test_they_are_passed_on_when_some_are_new(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline.contract import Context, Frames, Keyframes, Masks, Metric, Motion
+from pipeline.contract import Context, Frames, Keyframes, Masks, Metric, Motion, Warn
 from pipeline.errors import PartNotMade
 from stages.keyframe import every, parallax
 from stages.keyframe._tracks import PointTracks
@@ -204,6 +204,18 @@ def test_updates_begin_with_the_same_keyframes() -> None:
         count = len(earlier.index)
         assert later.index[:count].tolist() == earlier.index.tolist()
     assert len(last.index) > len(passed[0].index)
+
+
+def test_too_many_keyframes_are_told_at_once_and_once() -> None:
+    events: list[object] = []
+    stage = parallax.Model(parallax.Config(step=0.02, max_keyframes=20, drop_oldest=True))
+    stage.open(Context(grows=True, report=events.append))
+    for part in clips(2.0, 200):
+        stage.process(*part)
+    thinned, dropped = (event.text for event in events if isinstance(event, Warn))
+    assert "farther apart" in thinned
+    assert "the oldest are dropped" in dropped
+    assert stage.finish().index[0] > 100
 
 
 @pytest.mark.parametrize("outlines", [True, False])

@@ -87,6 +87,25 @@ def test_thinned_keyframes_keep_the_world(film: Truth, keyframes: Keyframes) -> 
     assert trajectory_error(poses(models), film.T_world_camera[more]).percent < 0.5
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("left", [[*range(0, 12, 2), 12, 13], [*range(7, 14)]])
+def test_refined_keypoints_do_not_pass_to_other_keyframes(
+    film: Truth, keyframes: Keyframes, left: list[int]
+) -> None:
+    """Images have other numbers once keyframes are thinned out, or the oldest are dropped."""
+    models = GrowingModels(
+        features=5000, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
+    )
+    models.add(some_of(keyframes, range(14)))
+    more = [*left, 14, 15]
+    models.add(some_of(keyframes, more))
+    models.refine(some_of(keyframes, more))
+    assert trajectory_error(poses(models), film.T_world_camera[more]).percent < 0.3
+    (place,) = models._places
+    counts = {number: len(some.xy) for number, some in enumerate(models.features, 1)}
+    assert {number: len(flags) for number, flags in place.refined.items()} == counts
+
+
 def test_inserted_keyframes_begin_again(keyframes: Keyframes) -> None:
     every_other = some_of(keyframes, range(0, 18, 2))
     whole = some_of(keyframes, range(12))

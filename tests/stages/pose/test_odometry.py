@@ -72,6 +72,18 @@ def test_a_place_grows_in_one_world(film: Truth, keyframes: Keyframes) -> None:
 
 
 @pytest.mark.slow
+def test_a_place_that_was_thinned_goes_on_growing(keyframes: Keyframes) -> None:
+    model = opened()
+    assert model.process(so_far(keyframes, 13)) is not None
+    for newest in (13, 14):
+        left = [*range(0, 13, 2), *range(13, newest + 1)]
+        thinned = select(keyframes, np.isin(np.arange(VIEWS), left))
+        views = model.process(replace(thinned, growing=True))
+        assert isinstance(views, Views)
+        assert views.index.tolist() == left
+
+
+@pytest.mark.slow
 def test_other_keyframes_begin_a_new_place(film: Truth, keyframes: Keyframes) -> None:
     model = opened()
     assert model.process(so_far(keyframes, 10)) is not None

@@ -13,6 +13,7 @@ import torch
 from scipy.spatial.transform import Rotation
 
 from pipeline.contract import Context, Event, Metric, Points, Splats, Views
+from pipeline.contract.places import BEGINNING
 from pipeline.storage.snapshots import Snapshots
 from stages.depth._growing_depth import select_views
 from stages.splat import _cells, _frozen, _start, cpu
@@ -101,6 +102,21 @@ def test_splats_follow_the_cameras_that_see_them() -> None:
     there = carried(both, seen_from(before, growing=True), seen_from(after, growing=True))
     assert np.array_equal(pictures(splats), pictures(there))
     assert psnr(pictures(splats), pictures(there, moves @ away)) > 60
+
+
+def test_splats_that_only_dropped_keyframes_saw_go_with_them() -> None:
+    splats, poses = scene(), np.stack(list(cameras()))[:2]
+    twice = {f: np.concatenate([getattr(splats, f)] * 2) for f in (*PARTS.values(), "sh")}
+    twice["means"][: len(splats.means), 1] -= 40
+    both = replace(splats, **twice)
+    above = [*(moved([0, 0, 0], [0, -40, 0]) @ poses)] * (BEGINNING // 2)
+    before = seen_from(np.stack([*above, *poses]), growing=True)
+    after = select_views(before, range(BEGINNING, BEGINNING + 2))
+    there = carried(both, before, after)
+    assert 0.9 * len(splats.means) <= len(there.means) <= len(splats.means)
+    assert there.means[:, 1].min() > -20
+    thinned = select_views(before, [0, BEGINNING, BEGINNING + 1])
+    assert len(carried(both, before, thinned).means) == len(both.means)
 
 
 def test_another_place_begins_without_splats() -> None:

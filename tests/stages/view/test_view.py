@@ -9,7 +9,7 @@ from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
 from stages._formats.ply_reader import read_ply
 from stages._rendering.overview import frusta, overview, upright
-from stages._rendering.point_renderer import eye_dome, render, splat
+from stages._rendering.point_renderer import eye_dome, render, spaced_size, splat
 from stages._rendering.scene import Cameras, Surface, read_cameras, read_scene
 from stages.view import open3d as view_open3d
 from tests.support import results
@@ -322,3 +322,7 @@ def test_a_screenshot_is_a_png(run_folder, tmp_path):
 def test_a_surface_needs_no_normals_to_be_drawn():
     surface = Surface(np.ones((9, 3), np.float32), np.zeros((9, 3), np.uint8), None, None)
     assert surface.normals is None
+
+
+def test_a_place_without_points_has_a_point_size():
+    assert spaced_size(np.zeros((0, 3), np.float32), 1.0) > 0
