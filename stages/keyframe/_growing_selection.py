@@ -29,6 +29,10 @@ CLOSING = 4
 """Number of familiar frames that are kept after as many new ones: they close the loop."""
 BESIDE = 4
 """Number of keyframes on each side that are neighbors."""
+TRACKED = 6
+"""Number of newest keyframes that are not thinned with the older: the next are matched to them."""
+MOST_LEFT = 0.85
+"""Share of the keyframes up to which thinning is worth it: their points are triangulated again."""
 FEW = 8
 """Number of keyframes up to which they are half as far apart: a place begins with these."""
 AT_ONCE = 0.8
@@ -53,13 +57,13 @@ class GrowingSelection:
             step: Image motion between keyframes, in units of the longer side.
             spacing_s: Time between keyframes up to which they must be twice as far apart.
             first: Up to this many keyframes, the frames between them are still needed.
-            drops: Whether the oldest half is dropped if there are too many for the second time.
+            drops: Whether room is made among the older keyframes only, so that the step stays.
         """
         self._step, self._first, self._drops = step, first, drops
         self._spacing_ns = round(1e9 * spacing_s)
         self.frames: list[CandidateFrame] = []
         self.thinned = False
-        """Whether there were too many, so that they are farther apart."""
+        """Whether there were too many, so that some were left out."""
         self.dropped = False
         """Whether the oldest ones were dropped."""
         self._last: CandidateFrame | None = None
@@ -98,8 +102,8 @@ class GrowingSelection:
             self.frames.append(frame)
             self._views.append(view)
             self._changed = True
-            if len(self.frames) > most and self._drops and self.thinned:
-                self._drop()
+            if len(self.frames) > most and self._drops:
+                self._thin_or_drop_older()
             elif len(self.frames) > most:
                 self._thin()
         self._last = last
@@ -155,8 +159,8 @@ class GrowingSelection:
         """Return whether a frame is far enough from the one before: usually so many `steps`."""
         if frame.pts_ns - last.pts_ns < self._spacing_ns:
             steps = 2.0
-        if self.thinned:
-            # The step has been doubled already; at twice that, the track is lost in fast turns.
+        if self.thinned and not self._drops:
+            # The step is doubled already. Measured at twice that: 0.22 % off instead of 0.006 %.
             steps = min(steps, 1.0)
         if len(self.frames) < FEW:
             steps = 0.5
@@ -192,21 +196,28 @@ class GrowingSelection:
         if len(older) > 0.75 * len(self.frames):
             # Many short shots.
             older = older[::2]
-        views = dict(zip(self.frames, self._views, strict=True))
-        self.frames = [*older, newest]
-        self._views = [views[frame] for frame in self.frames]
+        self._keep([*older, newest])
         self.thinned = True
-        self._passed_on = 0
 
-    def _drop(self) -> None:
-        """Drop the older half.
+    def _thin_or_drop_older(self) -> None:
+        """Leave the older keyframes two steps apart; if that frees too few, drop the older half.
 
-        Measured on a walk through four rooms: thinned once, the cloud has an F-score of .81, and
-        twice .61; with a third time, the track is lost where the camera turns.
+        Measured on a walk through four rooms: the cloud has an F-score of .81 with keyframes two
+        steps apart, and of .61 with four.
         """
-        half = len(self.frames) // 2
-        self.frames, self._views = self.frames[half:], self._views[half:]
-        self.dropped, self._passed_on = True, 0
+        count = len(self.frames)
+        left = thinned(self.frames[:-TRACKED], 2 * self._step) + self.frames[-TRACKED:]
+        if len(left) <= MOST_LEFT * count:
+            self._keep(left)
+            self.thinned = True
+        else:
+            self._keep(self.frames[count // 2 :])
+            self.dropped = True
+
+    def _keep(self, frames: list[CandidateFrame]) -> None:
+        views = dict(zip(self.frames, self._views, strict=True))
+        self.frames, self._views = frames, [views[frame] for frame in frames]
+        self._passed_on = 0
 
 
 def _small(image: Array) -> Array:

@@ -93,8 +93,8 @@ class Config(Options):
     )
     drop_oldest: bool = Field(
         False,
-        description="while a place grows, make the step larger only once, and then drop the older "
-        "half of the keyframes whenever there are too many; export.earlier_places keeps that part",
+        description="with too many keyframes in a growing place, keep the step: thin the older "
+        "ones once, then drop the older half; export.earlier_places keeps that part",
     )
     max_memory_mb: int = Field(
         500,
@@ -200,7 +200,7 @@ class Model(Stage[Config]):
         if growing.thinned and not thinned_before:
             self.warn(
                 "there are more keyframes than keyframe.max_keyframes or max_memory_mb allows: "
-                "they are farther apart, and the place is less exact"
+                "those that stay are farther apart, and the place is less exact"
             )
         if growing.dropped and not dropped_before:
             self.warn(

@@ -104,7 +104,7 @@ def test_a_fast_camera_does_not_double_the_distance_again() -> None:
 def test_the_oldest_are_dropped_instead_of_thinning_twice() -> None:
     frames = walk(np.arange(0, 14, 0.1))
     selection, resumed = selected(drops=True), selected(drops=True)
-    selection.take(frames[:40], most=24)
+    selection.take(frames[:30], most=24)
     assert (selection.thinned, selection.dropped) == (True, False)
     selection.take(frames[:70], most=24)
     resumed.restore(selection.snapshot({frame: n for n, frame in enumerate(frames)}), frames)
@@ -114,8 +114,9 @@ def test_the_oldest_are_dropped_instead_of_thinning_twice() -> None:
         assert one.due()
         index = np.array([frame.index for frame in one.frames])
         assert 12 <= len(index) <= 24
-        assert index[-1] >= 138
-        assert set(np.diff(index).tolist()) == {2}
+        assert index[-1] == 139
+        assert set(np.diff(index).tolist()) <= {1, 2, 3}
+        assert np.diff(index)[-5:].tolist() == [1] * 5, "new ones are as close as at first"
 
 
 def test_they_are_passed_on_when_some_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
