@@ -11,6 +11,7 @@ from pipeline.errors import later
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
 from stages.pose._matching import Pair
+from stages.pose._near_points import near_points, near_points_of
 
 pycolmap = later("pycolmap")
 
@@ -220,6 +221,7 @@ class Mapper:
         mapper, options = self._mapper, self._options
         mapper.triangulate_image(self._triangulation, image_id)
         if adjust:
+            self._remove(near_points_of(mapper.reconstruction, image_id))
             self._triangulated()
             mapper.iterative_local_refinement(
                 1,
@@ -239,21 +241,14 @@ class Mapper:
 
     def refine(self) -> None:
         """Refine all images together, for example after a loop."""
-        self._mapper.iterative_global_refinement(
-            1,
-            self._options.ba_global_max_refinement_change,
-            self._mapping,
-            self._robust(self._options.get_global_bundle_adjustment()),
-            self._triangulation,
-            normalize_reconstruction=False,
-        )
-        self._mapper.clear_modified_points3D()
+        self._complete()
+        options = self._robust(self._options.get_global_bundle_adjustment())
+        self._mapper.adjust_global_bundle(self._mapping, options)
+        self.tidy()
 
     def refine_in_background(self) -> BackgroundAdjustment:
         """Begin what `refine` does; `tidy` ends it, once the result was applied."""
-        self._mapper.complete_and_merge_tracks(self._triangulation)
-        self._mapper.retriangulate(self._triangulation)
-        self._mapper.clear_modified_points3D()
+        self._complete()
         options = self._robust(self._options.get_global_bundle_adjustment())
         return BackgroundAdjustment(self._mapper.reconstruction, options)
 
@@ -262,6 +257,17 @@ class Mapper:
         self._mapper.complete_and_merge_tracks(self._triangulation)
         self._mapper.filter_points(self._mapping)
         self._mapper.clear_modified_points3D()
+
+    def _complete(self) -> None:
+        """Add the points and observations that the present poses allow."""
+        self._mapper.complete_and_merge_tracks(self._triangulation)
+        self._mapper.retriangulate(self._triangulation)
+        self._remove(near_points(self._mapper.reconstruction))
+        self._mapper.clear_modified_points3D()
+
+    def _remove(self, point_ids: list[int]) -> None:
+        for point_id in point_ids:
+            self._mapper.observation_manager.delete_point3D(point_id)
 
     def _robust(
         self, options: pycolmap.BundleAdjustmentOptions

@@ -15,6 +15,7 @@ from stages.pose._adjustment import LOSS_SCALE_PX, ROUGHLY_CONVERGED, STEADY, lo
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
+from stages.pose._near_points import remove_near_points
 
 pycolmap = later("pycolmap")
 
@@ -124,6 +125,7 @@ class PlaceModel:
 
         The mapper adds no image of such a lens, and later places would begin with it.
         """
+        remove_near_points(self.model)
         loss = adjust()
         if self.bent and not _possible(self.model):
             for camera in self.model.cameras.values():
