@@ -139,6 +139,10 @@ class GrowingDepth:
         wanted = np.flatnonzero(due[rows]).tolist()
         index = views.index[rows].tolist()
         known = {n: self._estimates[i][0] for n, i in enumerate(index) if i in self._estimates}
+        # Otherwise all the views beside an old one would be matched again.
+        for n, i in enumerate(index):
+            if n not in known and n not in wanted and i in self._maps:
+                known[n] = Estimates.from_depth(self._maps[i])
         try:
             maps = self._estimator.depth_of(select_views(views, rows), wanted, known)
         except PartNotMade:

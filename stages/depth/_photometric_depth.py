@@ -95,6 +95,12 @@ class Estimates:
     """After a comparison with its neighbors' estimates; None for a rough estimate, which only
     confirms the depth of other views."""
 
+    @classmethod
+    def from_depth(cls, depth: Map) -> Estimates:
+        """Return a finished depth map [H, W], NaN where unknown, as a rough estimate."""
+        size = _working_size(*depth.shape)[::-1]
+        return cls(np.nan_to_num(1 / cv2.resize(depth, size, interpolation=cv2.INTER_AREA)))
+
     @property
     def latest(self) -> Map:
         """The better of the two."""

@@ -11,7 +11,7 @@ from pipeline.contract.stage import find, options_of, ports
 from pipeline.errors import PartNotMade
 from stages.depth import _growing_depth, multiview
 from stages.depth._growing_depth import GrowingDepth, select_views
-from stages.depth._photometric_depth import Estimates
+from stages.depth._photometric_depth import Estimates, _Matcher
 from tests.support.posed import posed_views
 from tests.support.scenes import DepthError, Truth, alone, depth_error
 
@@ -225,6 +225,20 @@ def test_only_what_is_new_or_has_moved_is_estimated_again(views: Views) -> None:
         # The first two have another baseline now.
         assert asked[2:] == [index[:2]]
         assert maps[:, 0, 0].tolist() == [3] * 2 + [2] * 8
+
+
+def test_an_old_view_is_confirmed_by_the_maps_beside_it(
+    views: Views, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_growing_depth, "KEPT", 1)
+    model = multiview.Model(multiview.Config())
+    model.open(Context())
+    before = model.process(dataclasses.replace(views, incremental=True)).depth.copy()
+    del model._growing._cameras[int(views.index[3])]
+    monkeypatch.setattr(_Matcher, "rough", lambda *_: pytest.fail("a neighbor is matched again"))
+    after = model.process(dataclasses.replace(views, incremental=True)).depth
+    assert not np.array_equal(after[3], before[3], equal_nan=True)
+    assert np.mean(np.abs(after[3] / before[3] - 1) < 0.02) > 0.9 * np.isfinite(before[3]).mean()
 
 
 @pytest.mark.parametrize("last", [range(4), range(8)], ids=["returns", "joined"])
