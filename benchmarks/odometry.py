@@ -23,6 +23,7 @@ import numpy as np
 
 from benchmarks.pose import cases, keyframes_of
 from pipeline.contract import Context, Views
+from pipeline.worker.allocator import keep_freed
 from stages.pose import odometry
 from stages.pose._places import select
 from tests.support.paths import DATA
@@ -30,6 +31,7 @@ from tests.support.scenes import trajectory_error
 
 
 def main() -> None:
+    keep_freed()
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seeds", type=int, default=6)
     parser.add_argument("--only", nargs="*", default=[])

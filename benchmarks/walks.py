@@ -29,6 +29,7 @@ import numpy as np
 
 from benchmarks.continued import measured
 from pipeline.contract import Context, Keyframes, Views
+from pipeline.worker.allocator import keep_freed
 from stages.pose import odometry
 from stages.pose._places import select
 from tests.support.scenes import trajectory_error
@@ -166,6 +167,7 @@ def row(kind: str, results: list[Result]) -> str:
 
 
 def main() -> None:
+    keep_freed()
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rooms", type=int, default=12)
     parser.add_argument("--results", type=Path, default=Path("walks.jsonl"))

@@ -12,6 +12,7 @@ from copy import copy
 
 import numpy as np
 
+from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import align_sim3
 from stages.pose._colmap_stage import silence_colmap
@@ -23,6 +24,8 @@ __all__ = ["BackgroundAdjustment"]
 
 LEAST_POINTS = 10
 """Minimum number of adjusted points that tell how the surroundings of an image have moved."""
+OUTLIER = 3.0
+"""Residual from which a point has not moved with the others, in medians of the residuals."""
 
 
 class BackgroundAdjustment:
@@ -65,7 +68,7 @@ class BackgroundAdjustment:
         for v, image_id in enumerate(now.image_id.tolist()):
             seen = now.point[v][now.point[v] >= 0]
             if len(old := seen[known[seen]]) >= LEAST_POINTS:
-                moved = align_sim3(now.points[old], xyz[old])
+                moved = _common_motion(now.points[old], xyz[old])
             scale, R, t = moved
             own = seen[~known[seen] & (last[seen] == v)]
             xyz[own] = scale * now.points[own] @ R.T + t
@@ -79,3 +82,15 @@ class BackgroundAdjustment:
             model.point3D(point_id).xyz = position
         for number in {adjusted.image(i).camera_id for i in adjusted.reg_image_ids()}:
             model.cameras[number].params = adjusted.cameras[number].params
+
+
+def _common_motion(before: Array, after: Array) -> tuple[float, Array, Array]:
+    """Return scale, rotation [3, 3] and translation [3] by which most points [N, 3] have moved.
+
+    Points with little parallax slide far along their rays. Measured after a turn on the spot: a fit
+    to all points moved a camera by 30 cm.
+    """
+    shift = after - before
+    residual = np.linalg.norm(shift - np.median(shift, axis=0), axis=1)
+    inliers = residual <= OUTLIER * np.median(residual)
+    return align_sim3(before[inliers], after[inliers])

@@ -15,10 +15,23 @@ import numpy as np
 
 from pipeline.contract import Array
 
-__all__ = ["Features", "extract", "match"]
+__all__ = [
+    "CONTRAST",
+    "EDGE_RATIO",
+    "SMALLEST_SIDE",
+    "Features",
+    "extract",
+    "match",
+    "root_normalized",
+]
 
 SMALLEST_SIDE = 16
 """SIFT's pyramid finds nothing below this side length in px."""
+CONTRAST = 0.013
+"""Minimum contrast of a keypoint: a third of OpenCV's default, above which blurred and dim video
+has few features (measured: 400 against 1,500 on an aerial clip)."""
+EDGE_RATIO = 10
+"""Largest ratio of the principal curvatures at a keypoint; beyond it, that lies on an edge."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -39,25 +52,30 @@ class Features:
         return cls(xy=np.zeros((0, 2), np.float32), descriptors=np.zeros((0, 128), np.float32))
 
 
-def extract(gray: Array, *, most: int, contrast: float = 0.013) -> Features:
-    """Extract up to `most` SIFT features from a gray image, uint8 [H, W].
-
-    The contrast threshold is a third of OpenCV's default, above which blurred and dim video has
-    few features (measured: 400 against 1,500 on an aerial clip).
-    """
+def extract(gray: Array, *, most: int) -> Features:
+    """Extract up to `most` SIFT features from a gray image, uint8 [H, W]."""
     if min(gray.shape) < SMALLEST_SIDE:
         return Features.none()
     sift = cv2.SIFT_create(
-        nfeatures=most, contrastThreshold=contrast, edgeThreshold=10, enable_precise_upscale=True
+        nfeatures=most,
+        contrastThreshold=CONTRAST,
+        edgeThreshold=EDGE_RATIO,
+        enable_precise_upscale=True,
     )
     keypoints, descriptors = sift.detectAndCompute(gray, None)
     if descriptors is None or not len(keypoints):
         return Features.none()
     order = np.argsort([-k.response for k in keypoints], kind="stable")[:most]
     xy = np.array([keypoints[i].pt for i in order], np.float32) + 0.5
-    # RootSIFT: the Hellinger kernel as a dot product (Arandjelovic and Zisserman, CVPR 2012).
-    root = np.sqrt(descriptors[order] / np.maximum(descriptors[order].sum(1, keepdims=True), 1e-6))
-    return Features(xy=xy, descriptors=root)
+    return Features(xy=xy, descriptors=root_normalized(descriptors[order]))
+
+
+def root_normalized(histograms: Array) -> Array:
+    """Return RootSIFT [N, D], whose dot product is the Hellinger kernel of the histograms [N, D].
+
+    Arandjelovic and Zisserman, CVPR 2012.
+    """
+    return np.sqrt(histograms / np.maximum(histograms.sum(1, keepdims=True), 1e-6))
 
 
 def match(a: Features, b: Features, *, ratio: float = 0.85) -> Array:

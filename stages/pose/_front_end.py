@@ -14,6 +14,7 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
+from stages.pose._fast_sift import fast_sift
 from stages.pose._features import Features, extract, match
 from stages.pose._masking import at_rest
 from stages.pose._threads import in_threads
@@ -24,6 +25,7 @@ __all__ = [
     "PairMatches",
     "SiftFrontEnd",
     "drop_invalid",
+    "is_large",
     "valid_points",
 ]
 
@@ -38,11 +40,9 @@ MOST_FEATURES = 90_000
 MOST_MASKED = 0.75
 """Masked share of an image up to which more features are extracted to make up for it."""
 LARGE_PX = 480
-"""Longer side of images from which features of a growing place are extracted at a smaller size."""
-SCALE = 0.5
-"""That size. Measured on a rendered arc and a loop at 640x360: 0.2 CPU s for a keyframe and a
-trajectory error of 0.04 % of the path, 0.35 and 0.02 % at full size; after the final refinement
-0.007 and 0.004 %. Such features are twice as large, and so are the patches that refine them.
+"""Longer side from which the images of a growing place are not doubled for SIFT.
+Measured on a rendered arc and a loop at 640x360: final trajectory errors of 0.007 instead of
+0.004 % of the path. Such features are twice as large, and so are the patches that refine them.
 Measured on 11 beginnings of rendered films: focal lengths 0.28 instead of 0.46 % off."""
 
 
@@ -85,8 +85,8 @@ class SiftFrontEnd:
     wide_baseline: int = 0
     """Number of features that `describe` returns where neighboring keyframes share little; 0: no
     more than elsewhere."""
-    scale: float = 1.0
-    """Size at which features are extracted, relative to the images. SIFT doubles it first."""
+    fast: bool = False
+    """Whether features are those of `_fast_sift.py`, as for a growing place."""
     detects: ClassVar[bool] = True
     sure: ClassVar[int] = 2
 
@@ -110,14 +110,9 @@ class SiftFrontEnd:
             masked = 0.0 if keyframes.masks is None else float(keyframes.masks[i].mean())
             enough = round(most / (1 - min(masked, MOST_MASKED)))
             gray = cv2.cvtColor(keyframes.images[i], cv2.COLOR_RGB2GRAY)
-            if self.scale == 1:
+            if not self.fast:
                 return extract(gray, most=enough)
-            small = cv2.resize(
-                gray, None, fx=self.scale, fy=self.scale, interpolation=cv2.INTER_AREA
-            )
-            some = extract(small, most=enough)
-            size = np.array(gray.shape[::-1], np.float32) / np.array(small.shape[::-1], np.float32)
-            return replace(some, xy=some.xy * size)
+            return fast_sift(gray, most=enough, doubled=not is_large(keyframes))
 
         features = []
         for i, some in enumerate(in_threads(features_of, range(len(keyframes.images)))):
@@ -173,6 +168,6 @@ def drop_invalid(keyframes: Keyframes, features: list[Features]) -> list[Feature
     return result
 
 
-def quick_scale(keyframes: Keyframes) -> float:
-    """Return the size at which features of a growing place are extracted, as a share."""
-    return SCALE if max(keyframes.images.shape[1:3]) >= LARGE_PX else 1
+def is_large(keyframes: Keyframes) -> bool:
+    """Return whether images have at least `LARGE_PX`."""
+    return max(keyframes.images.shape[1:3]) >= LARGE_PX

@@ -2,7 +2,7 @@
 
 A keyframe joins the model that it shares most points with. Where it joins none for long, the camera
 is at another place, of which another model begins; once matches connect two models, they become
-one. Features, matches and models are kept, and so the time per keyframe does not grow with the
+one. Featureses and models are kept, and so the time per keyframe does not grow with the
 length of the stream. The result depends on the keyframes, not on how many arrive together.
 """
 
@@ -24,8 +24,8 @@ from stages.pose._adjustment import (
 from stages.pose._agreement import NEAR
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
-from stages.pose._features import Features, match
-from stages.pose._front_end import COARSE, FrontEnd, SiftFrontEnd, quick_scale
+from stages.pose._features import Features
+from stages.pose._front_end import FrontEnd, SiftFrontEnd, is_large
 from stages.pose._initialization import (
     FIRST,
     INITIAL_INLIERS,
@@ -55,7 +55,7 @@ from stages.pose._mapping import (
     map_incrementally,
     triangulate,
 )
-from stages.pose._matching import COARSE_MATCHES, LOOPS, Pair, verify
+from stages.pose._matching import Pair, pairs_with_earlier, verify
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._place_model import PlaceModel
@@ -93,8 +93,6 @@ MEANWHILE = 0.04
 """Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
 takes 5 ms an image, and so an eighth of a second for each new one. Measured on four rooms: at most
 0.024 % of the path off while they grow, with 0.08 0.12 %."""
-MOST_COMPARED = 32
-"""Number of distant keyframes that each new one is compared with."""
 
 
 class GrowingModels:
@@ -120,7 +118,7 @@ class GrowingModels:
             refine_intrinsics: Whether given intrinsics may change.
             exact: Whether all states are to be exact, not only those that `refine` leaves.
             seed: Seed of the random choices.
-            front_end: Finds and matches keypoints; None: SIFT, in large images at half the size.
+            front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
         """
         self._exact, self._front_end = exact, front_end
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
@@ -298,28 +296,12 @@ class GrowingModels:
 
     def _match(self, keyframes: Keyframes, new: Array) -> None:
         """Match new keyframes to their neighbors, and to distant ones that look alike."""
-        front_end = self._front_end or SiftFrontEnd(scale=quick_scale(keyframes))
+        front_end = self._front_end or SiftFrontEnd(fast=True)
         chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
         found = front_end.describe(chosen, self._most, lambda _: None)
         for row, features in zip(new.tolist(), found, strict=True):
             self.features[row] = features
-        few = [
-            Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in self.features
-        ]
-        waits = set(new.tolist())
-        pairs = []
-        for row in new.tolist():
-            waits.discard(row)
-            known = [i for i in range(len(few)) if i != row and i not in waits]
-            near = [i for i in known if abs(i - row) <= self._overlap]
-            far = [i for i in known if abs(i - row) > self._overlap]
-            # Neighbors look alike, so not all of them need to be compared.
-            far = far[:: max(2, -(-len(far) // MOST_COMPARED))]
-            alike = {i: len(match(few[i], few[row])) for i in far}
-            best = sorted(alike, key=lambda i: -alike[i])[:LOOPS]
-            gaps = {row - 2**k for k in range(12)} & set(far)
-            near += [i for i in gaps.union(best) if alike[i] >= COARSE_MATCHES]
-            pairs += [(min(i, row), max(i, row)) for i in near]
+        pairs = pairs_with_earlier(self.features, new.tolist(), overlap=self._overlap)
         _, matched = front_end.match(keyframes, self.features, pairs)
         self.pairs += verify(matched, self.features, tick=lambda: None, quick=True)
 
@@ -328,11 +310,7 @@ class GrowingModels:
         partners = self._partners(row)
         if not partners:
             return False
-        # Matches of distant images would only cost time.
-        near = {row, *partners, *range(row - RETRIED, row)}
-        pairs = [
-            pair for pair in self.pairs if pair.j <= row and (pair.i in near or pair.j in near)
-        ]
+        pairs = self._pairs_around(row, row)
         found = [(int(np.isin(partners, place.rows).sum()), place) for place in self._places]
         for count, place in sorted(found, key=lambda one: -one[0]):
             if not count:
@@ -366,20 +344,32 @@ class GrowingModels:
             return False
         young = self._exact and count < YOUNG
         mapper.extend(row + 1, adjust=not young)
+        mapper.close()
         posed = {one for some in self._places for one in some.rows.tolist()}
         for other in sorted(self._partners(row)):
             if other not in posed and row - RETRIED <= other < row:
-                mapper.register(other + 1)
-        mapper.close()
+                self._register_earlier(place, keyframes, other, row)
         place.loop |= self._revisits(row) and not self._revisits(row - 1)
         share = REFINED_SHARE if place.loop else GROWN - 1
         count = place.model.num_reg_images()
-        if young:
+        if self._exact and GROWN * place.converged_at <= count <= SMALL:
+            self._converge_with_new_points(place, keyframes, row)
+        elif young:
             place.refined_at = count
+            place.settle(refine_intrinsics=self._refines)
         elif closed or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
-        if self._exact:
-            self._settle(place, keyframes)
+        return True
+
+    def _register_earlier(
+        self, place: PlaceModel, keyframes: Keyframes, earlier: int, row: int
+    ) -> bool:
+        """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
+        mapper = self._located(place, keyframes, self._pairs_around(earlier, row), earlier)
+        if mapper is None:
+            return False
+        mapper.extend(earlier + 1)
+        mapper.close()
         return True
 
     def _located(
@@ -394,13 +384,13 @@ class GrowingModels:
         if not mapper.locate(row + 1):
             mapper.close()
             return None
-        distant = {p.i for p in pairs if p.j == row and row - p.i > NEAR}
+        distant = {(p.i, p.j) for p in pairs if row in (p.i, p.j) and p.j - p.i > NEAR}
         if not (distant and jumps(place.model, pairs, row)):
             return mapper
         mapper.close()
         place.model.deregister_frame(row + 1)
-        self.pairs = [p for p in self.pairs if p.j != row or p.i not in distant]
-        pairs = [p for p in pairs if p.j != row or p.i not in distant]
+        self.pairs = [p for p in self.pairs if (p.i, p.j) not in distant]
+        pairs = [p for p in pairs if (p.i, p.j) not in distant]
         return self._located(place, keyframes, pairs, row)
 
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
@@ -441,6 +431,11 @@ class GrowingModels:
     def _pairs_until(self, row: int) -> list[Pair]:
         return [pair for pair in self.pairs if pair.j <= row]
 
+    def _pairs_around(self, row: int, last: int) -> list[Pair]:
+        """Return the pairs up to `last` that locate a keyframe; others would only cost time."""
+        near = {*self._partners(row), *range(row - RETRIED, last + 1)}
+        return [pair for pair in self._pairs_until(last) if pair.i in near or pair.j in near]
+
     def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
         return Mapper(
             place.model,
@@ -476,18 +471,19 @@ class GrowingModels:
         mapper.close()
 
     def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
-        radius = RADIUS_PX if self._front_end else round(RADIUS_PX / quick_scale(keyframes))
+        radius = 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
         return refine_observations(
             place.model, keyframes.images, place.refined, self._smooth, radius
         )
 
-    def _settle(self, place: PlaceModel, keyframes: Keyframes) -> None:
-        """Refine what a new keyframe changes in a model that is still small."""
-        count = place.model.num_reg_images()
-        if GROWN * place.converged_at <= count <= SMALL:
-            self._converge(place, keyframes, ROUGHLY_CONVERGED)
-        elif count < YOUNG:
-            place.settle(refine_intrinsics=self._refines)
+    def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        """Do the work of `_refine` and `_converge` with a single adjustment."""
+        mapper = self._mapper(place, keyframes, self._pairs_until(row))
+        mapper.tidy()
+        mapper.complete()
+        mapper.close()
+        self._converge(place, keyframes, ROUGHLY_CONVERGED)
+        place.refined_at, place.loop = place.converged_at, False
 
     def _converge(
         self, place: PlaceModel, keyframes: Keyframes, converged: float = CONVERGED
@@ -560,15 +556,9 @@ class GrowingModels:
 
     def _extend_back(self, place: PlaceModel, keyframes: Keyframes, start: int, row: int) -> None:
         """Add the keyframes from `start` that a new place lacks, backwards, as far as they fit."""
-        missing = sorted(set(range(start, row)) - set(place.rows.tolist()), reverse=True)
-        if not missing:
-            return
-        pairs = [pair for pair in self._pairs_until(row) if pair.i >= start]
-        mapper = self._mapper(place, keyframes, pairs)
-        for other in missing:
-            if not mapper.register(other + 1):
+        for other in sorted(set(range(start, row)) - set(place.rows.tolist()), reverse=True):
+            if not self._register_earlier(place, keyframes, other, row):
                 break
-        mapper.close()
 
     def _join(self, keyframes: Keyframes, row: int) -> None:
         """Join the place where the camera is with another one that matches, if they are one."""

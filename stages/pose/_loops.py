@@ -131,14 +131,16 @@ def drifted_loop(
 
 
 def jumps(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> bool:
-    """Return whether the pose of a keyframe contradicts its matches with the one before.
+    """Return whether the pose of a keyframe contradicts its matches with an adjacent one.
 
     These need no points, so they also tell where the camera has turned on the spot.
     """
-    pair = next((pair for pair in pairs if (pair.i, pair.j) == (row - 1, row)), None)
-    if pair is None or row not in model.reg_image_ids():
+    posed = set(model.reg_image_ids())
+    beside = [p for p in pairs if row in (p.i, p.j) and p.j == p.i + 1]
+    pair = next((p for p in beside if {p.i + 1, p.j + 1} <= posed), None)
+    if pair is None:
         return False
-    images = model.image(row), model.image(row + 1)
+    images = model.image(pair.i + 1), model.image(pair.j + 1)
     spread = pair.inliers[:: max(1, len(pair.inliers) // COMPARED)]
     rays = [
         image.camera.cam_from_img(np.array([image.point2D(k).xy for k in keypoints.tolist()]))

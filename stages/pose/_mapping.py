@@ -241,14 +241,14 @@ class Mapper:
 
     def refine(self) -> None:
         """Refine all images together, for example after a loop."""
-        self._complete()
+        self.complete()
         options = self._robust(self._options.get_global_bundle_adjustment())
         self._mapper.adjust_global_bundle(self._mapping, options)
         self.tidy()
 
     def refine_in_background(self) -> BackgroundAdjustment:
         """Begin what `refine` does; `tidy` ends it, once the result was applied."""
-        self._complete()
+        self.complete()
         options = self._robust(self._options.get_global_bundle_adjustment())
         return BackgroundAdjustment(self._mapper.reconstruction, options)
 
@@ -258,7 +258,7 @@ class Mapper:
         self._mapper.filter_points(self._mapping)
         self._mapper.clear_modified_points3D()
 
-    def _complete(self) -> None:
+    def complete(self) -> None:
         """Add the points and observations that the present poses allow."""
         self._mapper.complete_and_merge_tracks(self._triangulation)
         self._mapper.retriangulate(self._triangulation)

@@ -13,12 +13,14 @@ from pipeline.contract import Array
 from stages.pose._features import Features, match
 from stages.pose._front_end import COARSE, PairMatches
 
-__all__ = ["Pair", "choose_pairs", "verify"]
+__all__ = ["Pair", "choose_pairs", "pairs_with_earlier", "verify"]
 
 COARSE_MATCHES = 10
 """Coarse matches that indicate overlap (measured: unrelated images have 0 to 4)."""
 LOOPS = 2
 """Number of best distant partners per image."""
+MOST_COMPARED = 32
+"""Number of distant keyframes that each new one of a growing place is compared with."""
 MIN_INLIERS = 15
 """COLMAP's default: fewer verified matches of a pair are considered chance."""
 EPIPOLAR_PX = 2.0
@@ -49,7 +51,7 @@ def choose_pairs(
     `exhaustive` considers all pairs.
     """
     count = len(features)
-    few = [Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in features]
+    few = _strongest(features)
     gaps = set(range(1, overlap + 1)) | {2**k for k in range(12)}
     always, maybe = [], []
     score = np.zeros((count, count), np.int32)
@@ -69,6 +71,27 @@ def choose_pairs(
             if far[j] and score[i, j] >= COARSE_MATCHES:
                 chosen.add((min(i, int(j)), max(i, int(j))))
     return sorted(chosen, key=lambda pair: (pair[1] - pair[0], pair[0]))
+
+
+def pairs_with_earlier(
+    features: list[Features], rows: list[int], *, overlap: int
+) -> list[tuple[int, int]]:
+    """Return the pairs of new keyframes as `choose_pairs` does, in constant time for each."""
+    few, pairs = _strongest(features), []
+    for row in rows:
+        first = max(row - overlap, 0)
+        # Neighbors look alike, so not all of them need to be compared.
+        far = range(0, first, max(2, -(-first // MOST_COMPARED)))
+        alike = {i: len(match(few[i], few[row])) for i in far}
+        best = sorted(alike, key=lambda i: -alike[i])[:LOOPS]
+        gaps = {row - 2**k for k in range(12)} & set(far)
+        distant = [i for i in gaps.union(best) if alike[i] >= COARSE_MATCHES]
+        pairs += [(i, row) for i in (*range(first, row), *distant)]
+    return pairs
+
+
+def _strongest(features: list[Features]) -> list[Features]:
+    return [Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in features]
 
 
 def verify(

@@ -16,6 +16,7 @@ from tempfile import TemporaryDirectory, gettempdir
 from typing import Self
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 
 from pipeline.atomic import disk_errors
 from pipeline.contract import Array
@@ -96,7 +97,7 @@ class ModelArrays:
         point, xy = [], []
         for v, some in enumerate(keypoint):
             point.append(self.point[v][some])
-            xy.append(self.xy[v][some])
+            xy.append(self.xy[v].take(some, axis=0))
         view = np.repeat(np.arange(len(point)), [len(some) for some in point])
         return np.concatenate(point), view, np.concatenate(keypoint), np.concatenate(xy)
 
@@ -164,8 +165,9 @@ def _points(data: bytes, seen: list[Array]) -> Array:
     ids = np.flatnonzero(observations)
     size = _POINT.itemsize + _OBSERVATION_BYTES * observations[ids]
     starts = _COUNT.size + np.cumsum(size) - size
-    rows = starts[:, None] + np.arange(_POINT.itemsize)
-    points = np.frombuffer(data, np.uint8)[rows].view(_POINT).ravel()
+    # Padded, so that a file without points has a window as well.
+    padded = np.frombuffer(data.ljust(_POINT.itemsize), np.uint8)
+    points = sliding_window_view(padded, _POINT.itemsize)[starts].view(_POINT).ravel()
     if len(ids) != _COUNT.unpack_from(data)[0] or (points["id"] != ids).any():
         raise ValueError("the points are not those of the images")
     return points

@@ -73,11 +73,11 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 11
+    version = 12
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
-        """Return the front end for new keyframes (None: quick SIFT), and the features of each."""
+        """Return the front end for new keyframes (None: fast SIFT), and the features of each."""
         raise NotImplementedError
 
     def open(self, context: Context) -> None:
@@ -151,7 +151,7 @@ class Odometry(StructureFromMotion[C]):
     def strategies(self, keyframes: Keyframes, *, masked: bool) -> Iterator[Attempt]:
         """Continue the model so far; with `refine`, map once more if it leaves out too much.
 
-        SIFT's was made from few features, extracted at half the size. Where these hardly determine
+        SIFT's was made from few features, without the finest octave. Where these hardly determine
         the focal length, more of them do: measured on a sideways walk, 1 % instead of 3 % off.
         Further strategies are for keyframes of which no place has grown: on three films in which
         the track was lost, they took 46 to 240 s for at most one more keyframe.

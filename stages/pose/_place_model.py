@@ -123,18 +123,23 @@ class PlaceModel:
     def _adjust(self, adjust: Callable[[], float]) -> float:
         """Return the loss after an adjustment, which is repeated if it leads to no possible lens.
 
-        The mapper adds no image of such a lens, and later places would begin with it.
+        The mapper adds no image of such a lens, and later places would begin with it. It is also
+        repeated if a distortion that the first few images suggested has become negligible.
         """
         remove_near_points(self.model)
         loss = adjust()
-        if self.bent and not _possible(self.model):
-            for camera in self.model.cameras.values():
-                params = np.array(camera.params)
-                params[camera.extra_params_idxs()] = 0
-                camera.params = params
-            self.bent = False
+        unconfirmed = self.judged_at < ENOUGH and _negligible(self.model)
+        if self.bent and (unconfirmed or not _possible(self.model)):
+            self._clear_distortion()
             loss = adjust()
         return loss
+
+    def _clear_distortion(self) -> None:
+        for camera in self.model.cameras.values():
+            params = np.array(camera.params)
+            params[camera.extra_params_idxs()] = 0
+            camera.params = params
+        self.bent = False
 
 
 def _distortion(model: pycolmap.Reconstruction) -> list[float]:
@@ -144,6 +149,11 @@ def _distortion(model: pycolmap.Reconstruction) -> list[float]:
 def _possible(model: pycolmap.Reconstruction) -> bool:
     """Return whether the distortion is one that lenses have."""
     return all(abs(k) <= MAX_DISTORTION for k in _distortion(model))
+
+
+def _negligible(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the distortion is within what few images give for a lens without any."""
+    return all(abs(k) < LEAST_BENT for k in _distortion(model))
 
 
 def _credible(model: pycolmap.Reconstruction) -> bool:

@@ -166,7 +166,7 @@ class StructureFromMotion(ColmapStage[C]):
     def open(self, context: Context) -> None:
         """Load the kernels as well, while the first keyframes are still on their way."""
         super().open(context)
-        compile_kernels()
+        self.compile_kernels()
 
     def most(self, keyframes: int) -> int:
         """Return the number of features per keyframe in the first attempt."""

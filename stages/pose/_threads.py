@@ -19,5 +19,10 @@ def in_threads(call: Callable[[Item], Result], items: Iterable[Item]) -> Iterato
 
     Measured on the poses of 28 keyframes at 640x360: 7.1 s with two threads, 9.5 s with one.
     """
-    with ThreadPoolExecutor(max(1, cv2.getNumThreads())) as pool:
+    items = list(items)
+    threads = min(cv2.getNumThreads(), len(items))
+    if threads <= 1:
+        yield from map(call, items)
+        return
+    with ThreadPoolExecutor(threads) as pool:
         yield from pool.map(call, items)

@@ -69,14 +69,17 @@ def _observations(arrays: ModelArrays, images: list[pycolmap.Image]) -> tuple[Ar
     point, view, _, xy = arrays.observations()
     number = np.array([image.camera_id for image in images])
     for camera in {image.camera_id: image.camera for image in images}.values():
+        if not camera.params[camera.extra_params_idxs()].any():
+            continue
         rows = (number == camera.camera_id)[view]
         if rows.any():
             rays = np.asarray(camera.cam_from_img(xy[rows]))[:, :2]
             K = pinhole(camera)
             xy[rows] = rays * [K[0, 0], K[1, 1]] + K[:2, 2]
     # Strong distortion has no inverse near the corners: drop those observations.
-    known = np.isfinite(xy).all(axis=1)
-    return point[known].astype(np.int32), view[known].astype(np.int32), xy[known].astype(np.float32)
+    known = np.isfinite(xy[:, 0] + xy[:, 1])
+    xy = xy.astype(np.float32).compress(known, axis=0)
+    return point[known].astype(np.int32), view[known].astype(np.int32), xy
 
 
 def _normalized(poses: Array, xyz: Array, point: Array, view: Array) -> tuple[Array, Array]:
@@ -94,9 +97,9 @@ def _normalized(poses: Array, xyz: Array, point: Array, view: Array) -> tuple[Ar
 
 def _colors(pixels: Array, count: int, point: Array, view: Array, xy: Array) -> Array:
     """Return the mean color of every point over the views that observe it."""
-    height, width = pixels.shape[1:3]
     column, row = xy.astype(np.int64).T
-    colors = pixels[view, row.clip(0, height - 1), column.clip(0, width - 1)]
+    at = np.ravel_multi_index((view, row, column), pixels.shape[:3], mode="clip")
+    colors = pixels.reshape(-1, 3).take(at, axis=0)
     seen = np.maximum(np.bincount(point, minlength=count), 1)
     total = [np.bincount(point, channel, count) for channel in colors.T]
     return np.round(np.stack(total, 1) / seen[:, None]).astype(np.uint8)

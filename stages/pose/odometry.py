@@ -8,15 +8,14 @@ are refined together at the end of the stream, as by `pose/colmap`.
 from __future__ import annotations
 
 from stages.pose import colmap
+from stages.pose._fast_sift import compile_kernels
 from stages.pose._odometry import EXACT, Odometry, OdometryOptions
 
 __all__ = ["Config", "Model"]
 
-FEATURES, MORE_FEATURES = 600, 800
-"""Number of features per keyframe with a `growth` near 1, and otherwise. Measured on six rendered
-films, KITTI and red kitchen: the same errors as with 1,500, in 25 to 40 % and 15 % less time. With
-600, the final cloud of two films has an F-score that is .01 lower; with 450, four rooms are off
-by 0.15 % of the path instead of 0.01."""
+FEATURES, MORE_FEATURES = 550, 700
+"""Number of features per keyframe with a `growth` near 1, and otherwise. Measured on ten rendered
+films with 500 and with 600: trajectory errors of at most 0.024 % of the path."""
 
 
 class Config(OdometryOptions, colmap.Config):
@@ -28,7 +27,13 @@ class Model(Odometry[Config], colmap.Model):
 
     otherwise = ", or try pose.model=learned_odometry"
 
+    @classmethod
+    def compile_kernels(cls) -> None:
+        """Compile the kernels of SIFT as well."""
+        super().compile_kernels()
+        compile_kernels()
+
     def tracking(self) -> tuple[None, int]:
-        """Return quick SIFT, with fewer features if every state is passed on."""
+        """Return fast SIFT, with fewer features if every state is passed on."""
         unset = FEATURES if self.config.growth < EXACT else MORE_FEATURES
         return None, self.config.features or unset

@@ -264,8 +264,14 @@ def test_attempts_that_keep_failing_become_rare_but_do_not_end() -> None:
     assert np.diff(at)[-5:].tolist() == [LONGEST_WAIT] * 5
 
 
-def test_a_keyframe_does_not_jump_to_what_looks_the_same(keyframes: Keyframes) -> None:
-    """The newest keyframe has more matches with points of the first than with the last."""
+@pytest.mark.parametrize("left_out", [False, True])
+def test_a_keyframe_does_not_jump_to_what_looks_the_same(
+    keyframes: Keyframes, left_out: bool
+) -> None:
+    """Keyframe 8 has more matches with points of an early one than with its neighbors.
+
+    If it is `left_out` at first, it gets its pose after the next keyframe.
+    """
     models = grown(some_of(keyframes, range(8)))
     right = poses(grown(some_of(keyframes, range(9))))[8]
     match = models._match
@@ -278,11 +284,15 @@ def test_a_keyframe_does_not_jump_to_what_looks_the_same(keyframes: Keyframes) -
             descriptors=np.vstack([own.descriptors, twin.descriptors]),
         )
         rows = np.arange(len(twin))
-        models.pairs = [pair for pair in models.pairs if pair.j < 8 or pair.i == 7]
+        models.pairs = [pair for pair in models.pairs if pair.j != 8 or pair.i == 7]
         models.pairs.append(Pair(i=2, j=8, inliers=np.column_stack([rows, len(own) + rows])))
 
     models._match = with_a_twin
-    models.add(some_of(keyframes, range(9)))
+    if left_out:
+        register = models._register
+        models._register = lambda keyframes, row: row != 8 and register(keyframes, row)
+    models.add(some_of(keyframes, range(9 + left_out)))
     found = poses(models)
+    assert len(found) == 9 + left_out
     step = np.linalg.norm(found[7, :3, 3] - found[6, :3, 3])
     assert np.linalg.norm(found[8, :3, 3] - right[:3, 3]) < 0.2 * step

@@ -182,13 +182,38 @@ def test_what_was_added_meanwhile_follows_the_adjustment() -> None:
     assert max(point.error for point in model.points3D.values()) < 1e-3
 
 
-def test_a_lens_that_the_mapper_would_refuse_is_not_kept() -> None:
+def test_points_that_slide_far_do_not_move_what_was_added_meanwhile() -> None:
     model = synthetic()
-    model.cameras[1].params = [1280, 512, 384, 0.7]
+    earlier = pycolmap.Reconstruction(model)
+    earlier.deregister_frame(8)
+    center = np.array(model.image(8).projection_center())
+    for point in map(model.point3D, (1, 2)):
+        point.xyz = center + 10 * (point.xyz - center)
+    options = pycolmap.BundleAdjustmentOptions(print_summary=False)
+    BackgroundAdjustment(earlier, options).apply(model)
+    assert np.allclose(model.image(8).projection_center(), center, atol=1e-4)
+
+
+@pytest.mark.parametrize(("k", "stays"), [(-0.004, False), (-0.05, True)])
+def test_distortion_from_few_images_stays_only_if_it_is_confirmed(k: float, stays: bool) -> None:
+    place = PlaceModel(distorted(k), 8, bent=True, judged_at=5)
+    place.settle(refine_intrinsics=True)
+    assert place.bent == stays
+    assert place.model.cameras[1].params[3] == pytest.approx(k if stays else 0, abs=1e-5)
+
+
+def distorted(k: float) -> pycolmap.Reconstruction:
+    model = synthetic()
+    model.cameras[1].params = [1280, 512, 384, k]
     for image in model.images.values():
         for seen in image.points2D:
             if seen.has_point3D():
                 seen.xy = image.project_point(model.point3D(seen.point3D_id).xyz)
+    return model
+
+
+def test_a_lens_that_the_mapper_would_refuse_is_not_kept() -> None:
+    model = distorted(0.7)
     assert solve(model, refine_intrinsics=True) < 1e-6
     place = PlaceModel(model, 8, bent=True)
     place.settle(refine_intrinsics=True)
