@@ -31,10 +31,10 @@ higher. The adjacent views in the sweep give the F-scores of the best four withi
 less time; on six real clips, they leave up to 2 % more of the pixels unknown."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
-AGAIN = 1
+AGAIN = 2
 """Number of older views that are estimated with each state of a growing place because they moved or
-were left out: what is new must not wait for them. Measured on six films: the same F-scores as with
-2, in a tenth less time."""
+were left out: what is new must not wait for them. Measured on an arc whose first focal length is
+2 % off: an F-score of .86 when the film ends, with 1 .84."""
 MANY = 3
 """Number of new views from which only every other one is estimated at once, as when a place begins.
 These show nearly all that the others do, which follow with later states."""

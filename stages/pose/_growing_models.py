@@ -89,6 +89,9 @@ adjusted together with all others."""
 REFINED_SHARE = 0.1
 """Share by which a model grows after a loop before it is refined as a whole. Measured on a
 walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
+LOOP_WAIT = 2
+"""Number of keyframes after the first match of a loop until it counts. Too few points are shared
+at first: the next keyframes would close the loop, and discard an adjustment that is running."""
 MEANWHILE = 0.04
 """Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
 takes 5 ms an image, and so an eighth of a second for each new one. Measured on four rooms: at most
@@ -349,7 +352,7 @@ class GrowingModels:
         for other in sorted(self._partners(row)):
             if other not in posed and row - RETRIED <= other < row:
                 self._register_earlier(place, keyframes, other, row)
-        place.loop |= self._revisits(row) and not self._revisits(row - 1)
+        place.loop |= self._revisits(row - LOOP_WAIT) and not self._revisits(row - LOOP_WAIT - 1)
         share = REFINED_SHARE if place.loop else GROWN - 1
         count = place.model.num_reg_images()
         if self._exact and GROWN * place.converged_at <= count <= SMALL:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from importlib import import_module
 from itertools import islice
 from typing import Any, ClassVar, TypeVar
 
@@ -88,6 +89,9 @@ class Odometry(StructureFromMotion[C]):
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
         self._undistorted = UndistortedKeyframes()
+        if self.config.growth < EXACT:
+            # It takes 0.4 s, which would delay the first loop.
+            import_module("gtsam.gtsam")
         front_end, features = self.tracking()
         self._models = GrowingModels(
             front_end=front_end,

@@ -29,6 +29,9 @@ ENOUGH = 12
 LEAST_BENT, MOST_PINCUSHION = 0.012, 0.1
 """Smallest magnitude and largest value of a coefficient that fewer images are believed. Measured on
 rendered films without distortion: up to 0.009, and once 0.19, with a focal length 20 % too long."""
+EVER_BENT = 0.004
+"""Smallest magnitude with `ENOUGH` images. Measured on a compressed film without distortion: up to
+0.003, with a focal length 0.4 % too short."""
 SETTLING = 7
 """Maximum number of iterations after each of the first keyframes."""
 
@@ -114,7 +117,7 @@ class PlaceModel:
             other = copy(self.model)
             better = loss > BENT * solved(other, ROUGHLY_CONVERGED, bent=True)
             self.judged_at = count
-            if better and (count >= ENOUGH or _credible(other)):
+            if better and (_exceeds(other, EVER_BENT) if count >= ENOUGH else _credible(other)):
                 solved(other, converged, bent=True)
                 if _possible(other):
                     self.model, self.bent = other, True
@@ -128,7 +131,7 @@ class PlaceModel:
         """
         remove_near_points(self.model)
         loss = adjust()
-        unconfirmed = self.judged_at < ENOUGH and _negligible(self.model)
+        unconfirmed = self.judged_at < ENOUGH and not _exceeds(self.model, LEAST_BENT)
         if self.bent and (unconfirmed or not _possible(self.model)):
             self._clear_distortion()
             loss = adjust()
@@ -151,9 +154,9 @@ def _possible(model: pycolmap.Reconstruction) -> bool:
     return all(abs(k) <= MAX_DISTORTION for k in _distortion(model))
 
 
-def _negligible(model: pycolmap.Reconstruction) -> bool:
-    """Return whether the distortion is within what few images give for a lens without any."""
-    return all(abs(k) < LEAST_BENT for k in _distortion(model))
+def _exceeds(model: pycolmap.Reconstruction, least: float) -> bool:
+    """Return whether any distortion coefficient has at least this magnitude."""
+    return any(abs(k) >= least for k in _distortion(model))
 
 
 def _credible(model: pycolmap.Reconstruction) -> bool:

@@ -266,7 +266,7 @@ def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> N
     for count in (6, 7, 8, 9):
         growing.update(part(views, list(range(count)), growing=True))
     assert estimator.asked == [
-        views.index[rows].tolist() for rows in ([0, 2, 4], [3, 5], [1, 6], [7])
+        views.index[rows].tolist() for rows in ([0, 2, 4], [1, 3, 5], [6], [7])
     ]
 
 
@@ -280,10 +280,10 @@ def test_a_late_place_estimates_every_other_new_view(views: Views) -> None:
     moved = part(views, list(range(5)), growing=True, T_world_camera=poses)
     growing.update(moved, late=True)
     assert estimator.asked[1:] == [index[3:4]]
-    # One with each state: first what was left out, then what moved.
+    # Two with each state: first what was left out, then what moved.
     for _ in range(4):
         growing.update(moved)
-    assert estimator.asked[2:] == [index[2:3], index[1:2], index[:1]]
+    assert estimator.asked[2:] == [index[1:3], index[:1]]
 
 
 def test_a_place_keeps_its_depth_while_the_camera_stays_on_the_spot(views: Views) -> None:
