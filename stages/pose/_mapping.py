@@ -39,6 +39,9 @@ GROWN = 1.4
 CONVERGED = 5e-4
 """Relative decrease of the loss per iteration below which the adjustments of a growing model end;
 COLMAP always runs all iterations."""
+LOCAL_IMAGES = 10
+"""Number of images that are adjusted with a new one. Measured on a walk through four rooms, before
+its loop closes: 0.020 % of the path off, with COLMAP's 6 0.037 %."""
 POSE_ERROR_PX, POSE_INLIERS = 4.0, 15
 """Largest reprojection error of the points that determine the pose of a new image, and their
 smallest number. With COLMAP's 12 px, a pose is sometimes 1.5 px off, which the robust loss never
@@ -195,6 +198,7 @@ class Mapper:
         self._options.ba_refine_extra_params = False
         self._options.mapper.abs_pose_max_error = POSE_ERROR_PX
         self._options.mapper.abs_pose_min_num_inliers = POSE_INLIERS
+        self._options.mapper.ba_local_num_images = LOCAL_IMAGES
         self._loss_scale_px, self._triangulated = loss_scale_px, triangulated
         self._mapping = self._options.get_mapper()
         self._triangulation = self._options.get_triangulation()
