@@ -40,10 +40,8 @@ MOST_FEATURES = 90_000
 MOST_MASKED = 0.75
 """Masked share of an image up to which more features are extracted to make up for it."""
 LARGE_PX = 480
-"""Longer side from which the images of a growing place are not doubled for SIFT.
-Measured on a rendered arc and a loop at 640x360: final trajectory errors of 0.007 instead of
-0.004 % of the path. Such features are twice as large, and so are the patches that refine them.
-Measured on 11 beginnings of rendered films: focal lengths 0.28 instead of 0.46 % off."""
+"""Longer side from which the images of a growing place are not doubled for SIFT. Their features are
+then twice as large, and so are the patches that refine them."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
