@@ -56,8 +56,8 @@ def fast_sift(gray: Array, *, most: int, doubled: bool = False) -> Features:
     if not any(map(len, found)):
         return Features.none()
     weakest = np.sort(np.concatenate(found)[:, RESPONSE])[-most:][0]
-    parts = []
-    for octave, (layers, some) in enumerate(zip(octaves, found, strict=True), -doubled):
+    parts, first = [], -1 if doubled else 0
+    for octave, (layers, some) in enumerate(zip(octaves, found, strict=True), first):
         some = some[some[:, RESPONSE] >= weakest]
         rows, angles = _orientations(layers, some)
         some = some[rows]

@@ -26,6 +26,7 @@ __all__ = [
     "SiftFrontEnd",
     "drop_invalid",
     "is_large",
+    "strongest",
     "valid_points",
 ]
 
@@ -134,9 +135,14 @@ class SiftFrontEnd:
         return features, in_threads(matches_of, pairs)
 
 
+def strongest(features: list[Features]) -> list[Features]:
+    """Return the `COARSE` strongest features of each image."""
+    return [Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in features]
+
+
 def _shared(features: list[Features], shot: Array) -> float:
     """Return how many of their strongest features keyframes share with the next but one."""
-    few = [Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in features]
+    few = strongest(features)
     pairs = [i for i in range(len(few) - 2) if shot[i] == shot[i + 2]]
     return float(np.median([len(match(few[i], few[i + 2])) for i in pairs])) if pairs else np.inf
 

@@ -2,7 +2,7 @@
 
 A keyframe joins the model that it shares most points with. Where it joins none for long, the camera
 is at another place, of which another model begins; once matches connect two models, they become
-one. Featureses and models are kept, and so the time per keyframe does not grow with the
+one. Features, matches and models are kept, and so the time per keyframe does not grow with the
 length of the stream. The result depends on the keyframes, not on how many arrive together.
 """
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from stages.pose._features import Features, match
-from stages.pose._front_end import COARSE, PairMatches
+from stages.pose._front_end import PairMatches, strongest
 
 __all__ = ["Pair", "choose_pairs", "pairs_with_earlier", "verify"]
 
@@ -51,7 +51,7 @@ def choose_pairs(
     `exhaustive` considers all pairs.
     """
     count = len(features)
-    few = _strongest(features)
+    few = strongest(features)
     gaps = set(range(1, overlap + 1)) | {2**k for k in range(12)}
     always, maybe = [], []
     score = np.zeros((count, count), np.int32)
@@ -77,7 +77,7 @@ def pairs_with_earlier(
     features: list[Features], rows: list[int], *, overlap: int
 ) -> list[tuple[int, int]]:
     """Return the pairs of new keyframes as `choose_pairs` does, in constant time for each."""
-    few, pairs = _strongest(features), []
+    few, pairs = strongest(features), []
     for row in rows:
         first = max(row - overlap, 0)
         # Neighbors look alike, so not all of them need to be compared.
@@ -88,10 +88,6 @@ def pairs_with_earlier(
         distant = [i for i in gaps.union(best) if alike[i] >= COARSE_MATCHES]
         pairs += [(i, row) for i in (*range(first, row), *distant)]
     return pairs
-
-
-def _strongest(features: list[Features]) -> list[Features]:
-    return [Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in features]
 
 
 def verify(
