@@ -15,8 +15,9 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._features import Features, match
+from stages.pose._front_end import strongest
 from stages.pose._mapping import fill_database, triangulate
-from stages.pose._matching import COARSE, Pair
+from stages.pose._matching import Pair
 
 pycolmap = later("pycolmap")
 
@@ -92,7 +93,7 @@ def pairs_to_join(
         second: Whether a keyframe belongs to the second model, bool [K].
         overlap: Number of neighbors.
     """
-    few = [Features(xy=f.xy[:COARSE], descriptors=f.descriptors[:COARSE]) for f in features]
+    few = strongest(features)
     chosen: set[tuple[int, int]] = set()
     for side in (np.flatnonzero(~second).tolist(), np.flatnonzero(second).tolist()):
         chosen |= {(i, j) for n, i in enumerate(side) for j in side[n + 1 : n + 1 + overlap]}
