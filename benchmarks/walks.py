@@ -34,7 +34,7 @@ from stages.pose import odometry
 from stages.pose._places import select
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.films import around, film
-from tests.support.scenes.paths import Segment
+from tests.support.scenes.paths import Segment, with_turn_radius
 from tests.support.scenes.rooms_in_a_row import AGAIN, BACK, THERE, rooms_in_a_row, walk
 from tests.support.scenes.staged import Staged, staged
 
@@ -52,6 +52,11 @@ def _moves(*segments: Segment, jitter: float = 1.0) -> Callable[[int], Staged]:
     return lambda seed: staged(film(segments, seed, jitter=jitter))
 
 
+def _by_hand(seed: int) -> Staged:
+    shot = KINDS["walk, look around, walk"](seed)
+    return replace(shot, path=with_turn_radius(shot.path, 0.1))
+
+
 def _four_rooms(seed: int) -> Staged:
     rooms = rooms_in_a_row(range(4 * seed, 4 * seed + 4))
     return Staged(path=walk((*THERE, *BACK, *AGAIN), seed), scene=rooms)
@@ -64,6 +69,7 @@ KINDS: dict[str, Callable[[int], Staged]] = {
     "turn, walk": _moves(Segment("pan-left", 1.5), SIDEWAYS),
     "look around, walk": _moves(LOOK_AROUND, SIDEWAYS),
     "walk, look around, walk": _moves(Segment("truck-left", 2.5, 0.7), LOOK_AROUND, SIDEWAYS),
+    "turn of 10 cm radius": _by_hand,
     "loop": lambda seed: staged(around(seed, seconds=15, length_m=13.5)),
     "four rooms": _four_rooms,
 }

@@ -24,6 +24,7 @@ __all__ = [
     "focal_deviation",
     "loss_scale_px",
     "solve",
+    "solve_locally",
 ]
 
 LOSS_SCALE_PX = (0.1, 1.0)
@@ -55,6 +56,8 @@ LEAST_BASELINE = 0.15
 """Distance of the first two cameras, as a share of the long steps of the path, from which it is
 held to keep the scale, as by COLMAP. After a turn on the spot it is noise, and holding it can
 collapse the model: the scale is then left free, and restored afterwards."""
+LOCAL_STEPS, LOCALLY_CONVERGED = 15, 1e-3
+"""`STEPS` and `CONVERGED` for a few images among fixed ones."""
 ROUGH_STEPS = 5
 """Number of iterations before the errors are measured."""
 CONTRADICTION = 1.002
@@ -63,7 +66,11 @@ rendered videos, KITTI and fox: at most 1.0011; with a focal length that is 10 %
 
 
 def adjust(
-    model: pycolmap.Reconstruction, keyframes: Keyframes, *, refine_intrinsics: bool
+    model: pycolmap.Reconstruction,
+    keyframes: Keyframes,
+    *,
+    refine_intrinsics: bool,
+    keep_narrow: bool = False,
 ) -> pycolmap.Reconstruction:
     """Return a model with observations, poses, points and intrinsics refined jointly.
 
@@ -74,13 +81,14 @@ def adjust(
         model: Model whose image id i + 1 is keyframe i; it is modified.
         keyframes: Images and given intrinsics.
         refine_intrinsics: Whether focal length and distortion may change.
+        keep_narrow: Whether points are kept however small their triangulation angle is.
     """
     refine_observations(model, keyframes.images)
     solve(model, LOSS_SCALE_PX[1], ROUGH_STEPS, refine_intrinsics=refine_intrinsics)
     scale_px = loss_scale_px(model)
     if keyframes.intrinsics is None or not refine_intrinsics:
         solve(model, scale_px, STEPS, refine_intrinsics=refine_intrinsics)
-        return _filtered(model)
+        return _filtered(model, keep_narrow=keep_narrow)
     given = cameras_for(keyframes)
     for image_id in model.reg_image_ids():
         model.cameras[model.image(image_id).camera_id].params = given[image_id - 1].params
@@ -89,7 +97,7 @@ def adjust(
     # Refined from there: two solutions found apart differ by more, in the matches they reject.
     refined = pycolmap.Reconstruction(model)
     loss = solve(refined, scale_px, STEPS, refine_intrinsics=True)
-    return _filtered(model if kept <= CONTRADICTION * loss else refined)
+    return _filtered(model if kept <= CONTRADICTION * loss else refined, keep_narrow=keep_narrow)
 
 
 def loss_scale_px(model: pycolmap.Reconstruction) -> float:
@@ -115,11 +123,11 @@ def focal_deviation(model: pycolmap.Reconstruction) -> float:
     return OTHER_FOCAL * noise_px / float(np.sqrt(max(2 * rise, 1e-12)))
 
 
-def _filtered(model: pycolmap.Reconstruction) -> pycolmap.Reconstruction:
+def _filtered(model: pycolmap.Reconstruction, *, keep_narrow: bool) -> pycolmap.Reconstruction:
     """Remove the observations that the robust loss rejected, by the mapper's own limits."""
     limits = pycolmap.IncrementalMapperOptions()
     pycolmap.ObservationManager(model).filter_all_points3D(
-        limits.filter_max_reproj_error, limits.filter_min_tri_angle
+        limits.filter_max_reproj_error, 0 if keep_narrow else limits.filter_min_tri_angle
     )
     model.update_point_3d_errors()
     return model
@@ -132,6 +140,7 @@ def solve(
     *,
     refine_intrinsics: bool,
     refine_distortion: bool | None = None,
+    refine_principal_point: bool = False,
     converged: float = CONVERGED,
     steady: float = 0.0,
 ) -> float:
@@ -143,21 +152,16 @@ def solve(
         steps: Maximum number of iterations.
         refine_intrinsics: Whether focal length and distortion may change.
         refine_distortion: Whether distortion may change, if not as the focal length.
+        refine_principal_point: Whether the principal point may change.
         converged: Relative decrease of the loss per iteration below which the adjustment ends.
         steady: Relative change of the parameters per iteration below which it ends as well.
     """
     if not model.num_points3D():
         return np.inf
-    options = pycolmap.BundleAdjustmentOptions()
-    options.print_summary = False
+    options = _options(scale_px, steps, converged)
     options.refine_focal_length = refine_intrinsics
     options.refine_extra_params = refine_intrinsics and refine_distortion is not False
-    options.ceres.loss_function_type = pycolmap.LossFunctionType.CAUCHY
-    options.ceres.loss_function_scale = scale_px
-    # One thread: with several, the order of summation varies.
-    options.ceres.solver_options.num_threads = 1
-    options.ceres.solver_options.max_num_iterations = steps
-    options.ceres.solver_options.function_tolerance = converged
+    options.refine_principal_point = refine_principal_point
     options.ceres.solver_options.parameter_tolerance = steady
     everything = pycolmap.BundleAdjustmentConfig()
     images = [model.image(image_id) for image_id in sorted(model.reg_image_ids())]
@@ -178,6 +182,42 @@ def solve(
     pycolmap.ObservationManager(model).filter_observations_with_negative_depth()
     model.update_point_3d_errors()
     return float(summary.ceres_summary.final_cost)
+
+
+def solve_locally(
+    model: pycolmap.Reconstruction, image_ids: list[int], scale_px: float, *, poses: bool = True
+) -> None:
+    """Adjust the points of some images, and their `poses`; remove what does not fit then.
+
+    The other images fix the gauge. The mapper's local adjustment uses points for that, whose depth
+    must therefore be known.
+    """
+    some, point_ids = pycolmap.BundleAdjustmentConfig(), set[int]()
+    for image_id in image_ids:
+        some.add_image(image_id)
+        point_ids.update(one.point3D_id for one in model.image(image_id).get_observation_points2D())
+    if not point_ids:
+        return
+    for point_id in sorted(point_ids):
+        some.add_variable_point(point_id)
+    options = _options(scale_px, LOCAL_STEPS, LOCALLY_CONVERGED)
+    options.refine_rig_from_world = poses
+    pycolmap.create_default_ceres_bundle_adjuster(options, some, model).solve()
+    most_px = pycolmap.IncrementalMapperOptions().filter_max_reproj_error
+    pycolmap.ObservationManager(model).filter_points3D(most_px, 0, point_ids)
+
+
+def _options(scale_px: float, steps: int, converged: float) -> pycolmap.BundleAdjustmentOptions:
+    """Return the options of a robust adjustment with fixed intrinsics."""
+    options = pycolmap.BundleAdjustmentOptions()
+    options.print_summary = options.refine_focal_length = options.refine_extra_params = False
+    options.ceres.loss_function_type = pycolmap.LossFunctionType.CAUCHY
+    options.ceres.loss_function_scale = scale_px
+    # One thread: with several, the order of summation varies.
+    options.ceres.solver_options.num_threads = 1
+    options.ceres.solver_options.max_num_iterations = steps
+    options.ceres.solver_options.function_tolerance = converged
+    return options
 
 
 def _steps(images: list[pycolmap.Image]) -> Array:

@@ -8,19 +8,16 @@ length of the stream. The result depends on the keyframes, not on how many arriv
 
 from __future__ import annotations
 
-from collections import Counter
 from copy import copy
 from dataclasses import astuple, replace
+from functools import partial
 from typing import Any, Self
 
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
-from stages.pose._adjustment import (
-    CONVERGED,
-    ROUGHLY_CONVERGED,
-)
+from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
 from stages.pose._agreement import NEAR
 from stages.pose._cameras import FOCAL_GUESSES
 from stages.pose._failure_reasons import why_no_motion
@@ -33,8 +30,9 @@ from stages.pose._initialization import (
     Attempts,
     InitialModel,
     initial_pairs,
+    only_turns,
+    shows_parallax,
 )
-from stages.pose._joining import common_world
 from stages.pose._lenses import Lenses
 from stages.pose._loops import (
     LOOP,
@@ -55,7 +53,8 @@ from stages.pose._mapping import (
     map_incrementally,
     triangulate,
 )
-from stages.pose._matching import Pair, pairs_with_earlier, verify
+from stages.pose._matching import Pair, pack_matches, pairs_with_earlier, unpack_matches, verify
+from stages.pose._merging import matches_between, merged_poses
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._place_model import PlaceModel
@@ -63,6 +62,7 @@ from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._refinement import SmoothedImages, refine_observations
 from stages.pose._same_place import show_one_place
+from stages.pose._turns import follow_turn, is_supported, restore_turns, turns_on_the_spot
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -71,14 +71,13 @@ __all__ = ["GrowingModels"]
 
 JOINED_AGAIN = 6
 """Number of keyframes between two attempts to join places."""
-JUDGED = 4
-"""Number of pairs of a new place, those farthest apart, that must show parallax."""
 WATCHED = 16
 """Number of keyframes that must show that the camera moves, and not something large before it."""
 RETRIED = 10
 """Number of earlier keyframes that a new one may bring into the model."""
-LEAST_COMMON = 2
-"""Minimum number of keyframes of one place that must fit into another model to join them."""
+TURNED_BACK = 2
+"""Number of keyframes of a turn before a place began that each new one adds. All at once would
+delay the first cloud, and use a focal length that is still rough."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
@@ -141,6 +140,8 @@ class GrowingModels:
         """Verified matches."""
         self.twins: tuple[int, int] | None = None
         """Times of the first two keyframes that look the same but are too far apart for it, ns."""
+        self.bridged: int | None = None
+        """Time of the first keyframe whose scale rests on points with little parallax, ns."""
 
     @property
     def here(self) -> pycolmap.Reconstruction | None:
@@ -154,9 +155,14 @@ class GrowingModels:
         return sorted(models, key=lambda model: -model.num_reg_images())
 
     @property
+    def turned(self) -> bool:
+        """Whether any model needs points with little parallax."""
+        return any(place.turned for place in self._places)
+
+    @property
     def lost(self) -> int:
         """Number of newest keyframes without a pose."""
-        return len(self.index) - self._last_posed() - 1
+        return len(self.index) - max(self._posed(), default=-1) - 1
 
     def add(self, keyframes: Keyframes) -> None:
         """Add the keyframes that are new.
@@ -179,6 +185,8 @@ class GrowingModels:
         if not keyframes.growing:
             for place in self._places:
                 self._apply_adjustment(place, keyframes, len(self.index) - 1)
+                if place.turned:
+                    self._extend_back(place, keyframes, len(self.index) - 1, len(self.index))
 
     def refine(self, keyframes: Keyframes) -> None:
         """Refine each model as a whole."""
@@ -200,17 +208,10 @@ class GrowingModels:
         return parallax_evidence(pairs, self.features, (width, height), focal_px)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return everything as plain data.
-
-        Small arrays are joined: saved one by one, they took 6 % of the time of the poses.
-        """
-        pairs = self.pairs
+        """Return everything as plain data."""
         return {
             "index": self.index,
-            "xy": _concatenated([some.xy for some in self.features], np.float32),
-            "descriptors": [some.descriptors for some in self.features],
-            "pairs": np.array([(pair.i, pair.j) for pair in pairs], np.int64),
-            "inliers": _concatenated([pair.inliers for pair in pairs], np.int32),
+            **pack_matches(self.features, self.pairs),
             "lenses": self._lenses.snapshot(),
             "places": [
                 [
@@ -218,6 +219,7 @@ class GrowingModels:
                     # An adjustment that was not applied is repeated.
                     place.refined_at if place.adjustment is None else 0,
                     *(place.converged_at, place.loop, place.bent, place.judged_at),
+                    *(place.centered_at, place.off_center_px, place.turned),
                 ]
                 for place in self._places
             ],
@@ -232,16 +234,13 @@ class GrowingModels:
         if not np.isin(state["index"], keyframes.index).all():
             return
         self.index = state["index"]
-        features = zip(_split(*state["xy"]), state["descriptors"], strict=True)
-        self.features = [Features(xy=xy, descriptors=d) for xy, d in features]
-        pairs = zip(state["pairs"].tolist(), _split(*state["inliers"]), strict=True)
-        self.pairs = [Pair(i=i, j=j, inliers=some.astype(np.int64)) for (i, j), some in pairs]
+        self.features, self.pairs = unpack_matches(state)
         self._lenses.restore(state["lenses"])
         *attempts, self._tried_join_at = state["tried"]
         self._attempts = Attempts(*attempts)
         some = select(keyframes, np.isin(keyframes.index, self.index))
         self._places = [
-            PlaceModel(self._model(some, rows, poses), *others)
+            self._with_turns(PlaceModel(self._model(some, rows, poses), *others), some)
             for rows, poses, *others in state["places"]
         ]
 
@@ -288,7 +287,14 @@ class GrowingModels:
             place.adjustment.apply(place.model)
         model = self._model(keyframes, rows[left], place.T_camera_world[left])
         refined_at = min(place.refined_at, int(left.sum()))
-        return replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
+        moved = replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
+        return self._with_turns(moved, keyframes)
+
+    def _with_turns(self, place: PlaceModel, keyframes: Keyframes) -> PlaceModel:
+        """Return a place that was made from its poses, with the points of its turns added."""
+        if place.turned:
+            restore_turns(place, self.pairs, partial(self._refine_observations, place, keyframes))
+        return place
 
     def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
         """Return the model that the matches and these poses determine."""
@@ -346,9 +352,8 @@ class GrowingModels:
         if mapper is None:
             return False
         young = self._exact and count < YOUNG
-        mapper.extend(row + 1, adjust=not young)
-        mapper.close()
-        posed = {one for some in self._places for one in some.rows.tolist()}
+        self._extend(place, mapper, keyframes, row, adjust=not young)
+        posed = self._posed()
         for other in sorted(self._partners(row)):
             if other not in posed and row - RETRIED <= other < row:
                 self._register_earlier(place, keyframes, other, row)
@@ -362,6 +367,8 @@ class GrowingModels:
             place.settle(refine_intrinsics=self._refines)
         elif closed or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
+        if self._exact and count <= SMALL:
+            self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
 
     def _register_earlier(
@@ -371,9 +378,27 @@ class GrowingModels:
         mapper = self._located(place, keyframes, self._pairs_around(earlier, row), earlier)
         if mapper is None:
             return False
-        mapper.extend(earlier + 1)
-        mapper.close()
+        self._extend(place, mapper, keyframes, earlier, adjust=True)
         return True
+
+    def _extend(
+        self, place: PlaceModel, mapper: Mapper, keyframes: Keyframes, row: int, *, adjust: bool
+    ) -> None:
+        """Add the points of a keyframe that a mapper has located, and close the mapper."""
+        if (place.centered_at or place.turned) and turns_on_the_spot(place.model, row + 1):
+            mapper.triangulate(row + 1)
+            mapper.close()
+            if self._follow_turn(place, keyframes, row) and row == place.rows[-1]:
+                self.bridged = self.bridged or int(keyframes.pts_ns[row])
+        else:
+            mapper.extend(row + 1, adjust=adjust)
+            mapper.close()
+        if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
+            self._lenses.update(place.model)
+
+    def _follow_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> bool:
+        align = partial(self._refine_observations, place, keyframes)
+        return follow_turn(place, row + 1, self.pairs, align)
 
     def _located(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -386,6 +411,10 @@ class GrowingModels:
         mapper = self._mapper(place, keyframes, pairs)
         if not mapper.locate(row + 1):
             mapper.close()
+            return None
+        if place.turned and not is_supported(place.model, row + 1, pairs):
+            mapper.close()
+            place.model.deregister_frame(row + 1)
             return None
         distant = {(p.i, p.j) for p in pairs if row in (p.i, p.j) and p.j - p.i > NEAR}
         if not (distant and jumps(place.model, pairs, row)):
@@ -446,6 +475,7 @@ class GrowingModels:
             seed=self._seed,
             refine_intrinsics=self._refines,
             loss_scale_px=place.loss_scale_px if self._exact else None,
+            keep_narrow=place.turned,
             triangulated=lambda: self._exact and self._refine_observations(place, keyframes),
         )
 
@@ -495,19 +525,18 @@ class GrowingModels:
             self._refine_observations(place, keyframes)
         place.converge(converged, refine_intrinsics=self._refines)
 
-    def _last_posed(self) -> int:
-        return max((int(place.rows.max()) for place in self._places), default=-1)
+    def _posed(self) -> set[int]:
+        return {one for place in self._places for one in place.rows.tolist()}
 
     def _begin(self, keyframes: Keyframes, row: int) -> bool:
         """Begin a model of the newest keyframes without a pose; return whether it succeeds."""
-        start = self._last_posed() + 1
+        start = max(self._posed(), default=-1) + 1
         # Where no state is to be seen early, the first one need not be hurried.
         if row + 1 - start < (FIRST if self._exact else NEWEST):
             self._attempts = Attempts()
             return False
         pairs = initial_pairs(self.pairs, start, row)
-        widest = sorted(pairs, key=lambda pair: pair.i - pair.j)[:JUDGED]
-        if not widest or self.evidence(keyframes, widest).no_parallax:
+        if not shows_parallax(pairs, row, partial(self.evidence, keyframes), keyframes):
             self._attempts = Attempts()
             return False
         if not self._attempts.due():
@@ -521,7 +550,12 @@ class GrowingModels:
             self._attempts.fail()
             return False
         self._lenses.update(place.model)
-        self._extend_back(place, keyframes, start, row)
+        for one in range(row, place.rows[0] - 1, -1):
+            if one not in place.rows:
+                self._register_earlier(place, keyframes, one, row)
+            elif self._exact and turns_on_the_spot(place.model, one + 1):
+                self._follow_turn(place, keyframes, one)
+        self._extend_back(place, keyframes, row, 0)
         views = views_from(place.model, keyframes, scale="arbitrary", normalize=True)
         place.move_to(views.T_world_camera)
         self._places.append(place)
@@ -551,16 +585,27 @@ class GrowingModels:
             if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
                 continue
             self._converge(place, keyframes)
+            if only_turns(place.model):
+                self._attempts = Attempts()
+                return None
             if place.model.num_points3D() >= INITIAL_INLIERS:
                 found.append(InitialModel.of(place, pairs, known_lens=known))
                 if found[-1].convincing:
                     return place
         return self._attempts.best_of(found)
 
-    def _extend_back(self, place: PlaceModel, keyframes: Keyframes, start: int, row: int) -> None:
-        """Add the keyframes from `start` that a new place lacks, backwards, as far as they fit."""
-        for other in sorted(set(range(start, row)) - set(place.rows.tolist()), reverse=True):
-            if not self._register_earlier(place, keyframes, other, row):
+    def _extend_back(self, place: PlaceModel, keyframes: Keyframes, row: int, turns: int) -> None:
+        """Add the keyframes before a place, backwards, with at most so many on the spot."""
+        first, taken = int(place.rows[0]), self._posed() | set(place.rows.tolist())
+        for earlier in range(min(first + self._overlap, row), -1, -1):
+            if earlier >= first:
+                if earlier not in taken:
+                    self._register_earlier(place, keyframes, earlier, row)
+                continue
+            turns -= place.turned and turns_on_the_spot(place.model, earlier + 2)
+            if turns < 0 or earlier in taken:
+                break
+            if not self._register_earlier(place, keyframes, earlier, row):
                 break
 
     def _join(self, keyframes: Keyframes, row: int) -> None:
@@ -570,7 +615,7 @@ class GrowingModels:
         here = self._places[-1]
         for place in self._places[:-1]:
             smaller, larger = sorted((place, here), key=lambda one: len(one.rows))
-            if not self._matches(larger, smaller):
+            if not matches_between(larger, smaller, self._pairs_until(row)):
                 continue
             self._tried_join_at = row
             joined = self._joined(keyframes, larger, smaller, row)
@@ -581,55 +626,16 @@ class GrowingModels:
     def _joined(
         self, keyframes: Keyframes, larger: PlaceModel, smaller: PlaceModel, row: int
     ) -> PlaceModel | None:
-        """Return one place with the keyframes of both; None if they are two.
-
-        Each may know what the other only glimpsed, as through a door: so keyframes of one are added
-        to a copy of the other, whose world then has points in common with the first.
-        """
-        to_larger = None
-        for extended, other in ((smaller, larger), (larger, smaller)):
-            model = copy(extended.model)
-            mapper = self._mapper(PlaceModel(model, 0), keyframes, self._pairs_until(row))
-            matches = self._matches(extended, other)
-            common = sum(mapper.register(one + 1) for one, _ in matches.most_common(RETRIED))
-            mapper.close()
-            if common < LEAST_COMMON:
-                continue
-            found = common_world(model, other.model, self._seed)
-            if found is not None:
-                to_larger = found if other is larger else found.inverse()
-                break
-        if to_larger is None:
+        """Return one place with the keyframes of both; None if they are two."""
+        pairs = self._pairs_until(row)
+        mapper_of = partial(self._mapper, keyframes=keyframes, pairs=pairs)
+        merged = merged_poses(larger, smaller, pairs, mapper_of, self._seed)
+        if merged is None:
             return None
-        # The one that began first keeps its world, as `Views.incremental` promises.
-        first, later = sorted((larger, smaller), key=lambda one: one.rows[0])
-        moved = PlaceModel(copy(later.model), 0)
-        moved.model.transform(to_larger if later is smaller else to_larger.inverse())
-        rows = np.concatenate([first.rows, later.rows])
-        order = np.argsort(rows)
-        poses = np.concatenate([first.T_camera_world, moved.T_camera_world])[order]
-        both = PlaceModel(self._model(keyframes, rows[order], poses), len(rows))
+        both = PlaceModel(self._model(keyframes, *merged), len(merged[0]))
         both.bent, both.judged_at = larger.bent, larger.judged_at
+        both.turned = larger.turned or smaller.turned
+        self._with_turns(both, keyframes)
         self._refine(both, keyframes, row)
         second = np.isin(np.arange(len(self.index)), smaller.rows)
         return both if show_one_place(both.model, keyframes, second) else None
-
-    def _matches(self, one: PlaceModel, other: PlaceModel) -> Counter[int]:
-        """Return how well keyframes of the second place match the first one."""
-        rows, others = set(one.rows.tolist()), set(other.rows.tolist())
-        matches: Counter[int] = Counter()
-        for pair in self.pairs:
-            for i, j in ((pair.i, pair.j), (pair.j, pair.i)):
-                if i in rows and j in others:
-                    matches[j] += len(pair.inliers)
-        return matches
-
-
-def _concatenated(arrays: list[Array], dtype: type) -> tuple[Array, Array]:
-    """Return arrays [N, 2] as one, and where each of them ends."""
-    ends = np.cumsum([len(one) for one in arrays], dtype=np.int64)
-    return np.concatenate([np.zeros((0, 2), dtype), *arrays], dtype=dtype), ends
-
-
-def _split(whole: Array, ends: Array) -> list[Array]:
-    return np.split(whole, ends)[:-1]

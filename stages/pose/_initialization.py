@@ -7,23 +7,46 @@ it only keeps the matches that fit; so the test is how many it keeps.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass
 from typing import Self
 
 import numpy as np
 
+from pipeline.contract import Keyframes
+from pipeline.errors import later
 from stages.pose._agreement import PosedFeatures, agreement, posed_features
 from stages.pose._matching import Pair
+from stages.pose._parallax import ParallaxEvidence
 from stages.pose._place_model import PlaceModel
+from stages.pose._turns import turns_on_the_spot
 
-__all__ = ["FIRST", "INITIAL_INLIERS", "NEWEST", "Attempts", "InitialModel", "initial_pairs"]
+pycolmap = later("pycolmap")
+
+__all__ = [
+    "FIRST",
+    "INITIAL_INLIERS",
+    "NEWEST",
+    "Attempts",
+    "InitialModel",
+    "initial_pairs",
+    "only_turns",
+    "shows_parallax",
+]
 
 FIRST, NEWEST = 5, 6
 """Numbers of keyframes without a pose from which a model is attempted, and that later attempts use.
 Measured on 18 rendered films: with 6 keyframes, the focal length is 2 % off either way, and the
 sixth takes 0.2 s instead of 0.7 s; the best model of 5 is wrong in one film."""
+JUDGED = 4
+"""Number of their pairs, those farthest apart, that must show parallax."""
+TURNING = 0.15
+"""Image motion without parallax, as a share of the longer side, from which the camera turns."""
 INITIAL_INLIERS = 60
 """Minimum number of matches of its initial pair, and of its points."""
+LEAST_ANGLE_DEG = 2.0
+"""Triangulation angle that so many points must have if the camera turns on the spot."""
 ENOUGH_EXPLAINED = 0.5
 """Share of the matches that it is to explain."""
 AS_MANY = 0.1
@@ -90,6 +113,35 @@ class Attempts:
             return None
         alike = [one for one in candidates if one.explained >= most - AS_MANY]
         return min(alike, key=lambda one: (one.error_px, -one.explained)).place
+
+
+def shows_parallax(
+    pairs: list[Pair],
+    row: int,
+    evidence: Callable[[list[Pair]], ParallaxEvidence],
+    keyframes: Keyframes,
+) -> bool:
+    """Return whether the `initial_pairs` up to a keyframe are worth an attempt.
+
+    They are not while the camera still turns on the spot: attempts then take long, and fail.
+    """
+    newest = evidence([pair for pair in pairs if (pair.i, pair.j) == (row - 2, row)])
+    if newest.no_parallax and newest.moved_px > TURNING * max(keyframes.images.shape[1:3]):
+        return False
+    widest = sorted(pairs, key=lambda pair: pair.i - pair.j)[:JUDGED]
+    return bool(widest) and not evidence(widest).no_parallax
+
+
+def only_turns(model: pycolmap.Reconstruction) -> bool:
+    """Return whether an adjusted model is a turn on the spot, with too few well measured points.
+
+    The mapper's own test is before the adjustment, when a turn may still look like a translation.
+    """
+    if not turns_on_the_spot(model, max(model.reg_image_ids())):
+        return False
+    wide = copy(model)
+    pycolmap.ObservationManager(wide).filter_all_points3D(np.inf, LEAST_ANGLE_DEG)
+    return wide.num_points3D() < INITIAL_INLIERS
 
 
 def initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:

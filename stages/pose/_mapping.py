@@ -18,6 +18,7 @@ pycolmap = later("pycolmap")
 __all__ = [
     "GROWN",
     "MAX_DISTORTION",
+    "MIN_ANGLE_DEG",
     "POSE_ERROR_PX",
     "POSE_INLIERS",
     "Mapper",
@@ -29,6 +30,8 @@ __all__ = [
 ]
 
 SMALLEST_MODEL = 3
+MIN_ANGLE_DEG = 1.5
+"""COLMAP's minimum triangulation angle of a point."""
 MAX_DISTORTION = 0.4
 """Upper bound of COLMAP's radial coefficient; action cameras reach 0.3."""
 FOCAL_RATIOS = (0.2, 8.0)
@@ -179,6 +182,7 @@ class Mapper:
         seed: Seed of the random choices.
         refine_intrinsics: Whether focal length and distortion may change.
         loss_scale_px: Scale of a robust loss; None: as by COLMAP, rough and faster.
+        keep_narrow: Whether points are kept however small their triangulation angle is.
         triangulated: Called when the points that an image adds are known, and before its
             surroundings are refined.
     """
@@ -191,6 +195,7 @@ class Mapper:
         seed: int,
         refine_intrinsics: bool,
         loss_scale_px: float | None = None,
+        keep_narrow: bool = False,
         triangulated: Callable[[], object] = lambda: None,
     ) -> None:
         self._options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
@@ -199,6 +204,8 @@ class Mapper:
         self._options.mapper.abs_pose_max_error = POSE_ERROR_PX
         self._options.mapper.abs_pose_min_num_inliers = POSE_INLIERS
         self._options.mapper.ba_local_num_images = LOCAL_IMAGES
+        if keep_narrow:
+            self._options.mapper.filter_min_tri_angle = 0
         self._loss_scale_px, self._triangulated = loss_scale_px, triangulated
         self._mapping = self._options.get_mapper()
         self._triangulation = self._options.get_triangulation()
@@ -217,13 +224,17 @@ class Mapper:
             self.extend(image_id)
         return posed
 
+    def triangulate(self, image_id: int) -> None:
+        """Add the observations and new points of an image that has a pose, without adjusting."""
+        self._mapper.triangulate_image(self._triangulation, image_id)
+
     def extend(self, image_id: int, *, adjust: bool = True) -> None:
         """Add the new points of an image that has a pose.
 
         With `adjust`, its surroundings are refined; otherwise the caller refines the whole model.
         """
         mapper, options = self._mapper, self._options
-        mapper.triangulate_image(self._triangulation, image_id)
+        self.triangulate(image_id)
         if adjust:
             self._remove(near_points_of(mapper.reconstruction, image_id))
             self._triangulated()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 import cv2
 import numpy as np
@@ -13,7 +14,15 @@ from pipeline.contract import Array
 from stages.pose._features import Features, match
 from stages.pose._front_end import PairMatches, strongest
 
-__all__ = ["Pair", "choose_pairs", "pairs_with_earlier", "verify"]
+__all__ = [
+    "EPIPOLAR_PX",
+    "Pair",
+    "choose_pairs",
+    "pack_matches",
+    "pairs_with_earlier",
+    "unpack_matches",
+    "verify",
+]
 
 COARSE_MATCHES = 10
 """Coarse matches that indicate overlap (measured: unrelated images have 0 to 4)."""
@@ -126,3 +135,36 @@ def _fitting(p: Array, q: Array, *, quick: bool) -> Array:
     if fits is None:
         _, fits = cv2.findFundamentalMat(p, q, cv2.FM_RANSAC, *limits)
     return np.zeros(len(p), np.bool_) if fits is None else fits.ravel() > 0
+
+
+def pack_matches(features: list[Features], pairs: list[Pair]) -> dict[str, Any]:
+    """Return features and their matches as plain data.
+
+    Small arrays are joined: saved one by one, they took 6 % of the time of the poses.
+    """
+    return {
+        "xy": _concatenated([some.xy for some in features], np.float32),
+        "descriptors": [some.descriptors for some in features],
+        "pairs": np.array([(pair.i, pair.j) for pair in pairs], np.int64),
+        "inliers": _concatenated([pair.inliers for pair in pairs], np.int32),
+    }
+
+
+def unpack_matches(state: dict[str, Any]) -> tuple[list[Features], list[Pair]]:
+    """Return the arguments of `pack_matches`."""
+    features = zip(_split(*state["xy"]), state["descriptors"], strict=True)
+    pairs = zip(state["pairs"].tolist(), _split(*state["inliers"]), strict=True)
+    return (
+        [Features(xy=xy, descriptors=descriptors) for xy, descriptors in features],
+        [Pair(i=i, j=j, inliers=some.astype(np.int64)) for (i, j), some in pairs],
+    )
+
+
+def _concatenated(arrays: list[Array], dtype: type) -> tuple[Array, Array]:
+    """Return arrays [N, 2] as one, and where each of them ends."""
+    ends = np.cumsum([len(one) for one in arrays], dtype=np.int64)
+    return np.concatenate([np.zeros((0, 2), dtype), *arrays], dtype=dtype), ends
+
+
+def _split(whole: Array, ends: Array) -> list[Array]:
+    return np.split(whole, ends)[:-1]

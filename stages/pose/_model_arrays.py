@@ -101,6 +101,16 @@ class ModelArrays:
         view = np.repeat(np.arange(len(point)), [len(some) for some in point])
         return np.concatenate(point), view, np.concatenate(keypoint), np.concatenate(xy)
 
+    def baselines(self, centers: Array) -> Array:
+        """Return the diagonal [P] of the box around the cameras [V, 3] that observe each point."""
+        seen = [point[point >= 0] for point in self.point]
+        point, at = np.concatenate(seen), np.repeat(centers.T, [*map(len, seen)], axis=1)
+        low, high = (np.full((3, len(self.points)), limit) for limit in (np.inf, -np.inf))
+        for axis in range(3):
+            np.minimum.at(low[axis], point, at[axis])
+            np.maximum.at(high[axis], point, at[axis])
+        return np.linalg.norm(high - low, axis=0)
+
 
 def poses_of(images: Iterable[pycolmap.Image]) -> Array:
     """Return the poses of images, world to camera, float64 [V, 4, 4]."""

@@ -74,7 +74,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 12
+    version = 13
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -114,10 +114,16 @@ class Odometry(StructureFromMotion[C]):
             PartNotMade: The stream has ended and there is no place.
         """
         keyframes = with_usable_intrinsics(keyframes)
-        warned = self._models.twins is not None
+        twins, bridged = self._models.twins, self._models.bridged
         self._models.add(keyframes)
-        if self._models.twins and not warned:
+        if self._models.twins and not twins:
             self.warn(twins_warning(self._models.twins))
+        if self._models.bridged and not bridged:
+            self.warn(
+                f"the camera turns on the spot at {self._models.bridged / 1e9:.1f} s: what it sees "
+                "only from there may lack depth, and lengths before and after may differ by some "
+                "percent; take a step sideways while turning"
+            )
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)
@@ -167,7 +173,7 @@ class Odometry(StructureFromMotion[C]):
             return
         evidence = models.evidence(keyframes, pairs_with_baseline(models.all[0], models.pairs))
         matched = MatchedKeyframes(features=models.features, pairs=models.pairs, evidence=evidence)
-        grown = Attempt(matched=matched, models=models.all, masked=masked)
+        grown = Attempt(matched=matched, models=models.all, masked=masked, turned=models.turned)
         enough = enough_views(grown.views, count)
         stays = enough and not self._maps_again(count)
         known = stays or keyframes.intrinsics is not None

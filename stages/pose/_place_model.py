@@ -16,6 +16,7 @@ from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
+from stages.pose._principal_point import better_camera, has_turned
 
 pycolmap = later("pycolmap")
 
@@ -32,6 +33,8 @@ rendered films without distortion: up to 0.009, and once 0.19, with a focal leng
 EVER_BENT = 0.004
 """Smallest magnitude with `ENOUGH` images. Measured on a compressed film without distortion: up to
 0.003, with a focal length 0.4 % too short."""
+CENTERED = 16
+"""Number of images from which an examination of the principal point is the last."""
 SETTLING = 7
 """Maximum number of iterations after each of the first keyframes."""
 
@@ -51,6 +54,12 @@ class PlaceModel:
     """Whether the lens has distortion."""
     judged_at: int = 0
     """Number of images that decided it."""
+    centered_at: int = 0
+    """Number of images when the principal point was last examined."""
+    off_center_px: float = 0.0
+    """Distance of its estimate from the one in use."""
+    turned: bool = False
+    """Whether the camera has turned on the spot, so that there are points with little parallax."""
     loss_scale_px: float = LOSS_SCALE_PX[1]
     """Scale of the robust loss that suits the errors of the observations."""
     refined: dict[int, Array] = field(default_factory=dict[int, Array])
@@ -122,6 +131,30 @@ class PlaceModel:
                 if _possible(other):
                     self.model, self.bent = other, True
         self.loss_scale_px = loss_scale_px(self.model)
+
+    def center(self, image_id: int, *, given: bool) -> bool:
+        """Examine the principal point, if the camera has turned; return whether it was corrected.
+
+        That is repeated once a small model has doubled. A `given` one stays.
+        """
+        count = self.model.num_reg_images()
+        due = self.centered_at < CENTERED and 2 * self.centered_at <= count
+        if not due or not has_turned(self.model, image_id):
+            return False
+        self.centered_at = count
+        camera, self.off_center_px = better_camera(self.model, image_id, self.loss_scale_px)
+        if given or camera is None:
+            return False
+        self.off_center_px = 0.0
+        # A pending adjustment would undo the correction.
+        self.adjustment = None
+        self.model.cameras[camera.camera_id].params = camera.params
+        self.bent, self.judged_at = True, max(count, ENOUGH)
+        if not _exceeds(self.model, EVER_BENT):
+            self._clear_distortion()
+        solve(self.model, steps=SETTLING, refine_intrinsics=False, converged=ROUGHLY_CONVERGED)
+        self.converge(ROUGHLY_CONVERGED, refine_intrinsics=True)
+        return True
 
     def _adjust(self, adjust: Callable[[], float]) -> float:
         """Return the loss after an adjustment, which is repeated if it leads to no possible lens.

@@ -111,6 +111,8 @@ class Attempt:
     models: list[pycolmap.Reconstruction]
     masked: bool = False
     """Whether masked pixels were left out."""
+    turned: bool = False
+    """Whether its poses need points with little parallax, see `_turns.py`."""
 
     @property
     def views(self) -> int:
@@ -367,7 +369,9 @@ class StructureFromMotion(ColmapStage[C]):
         self, attempt: Attempt, keyframes: Keyframes, *, refines: bool
     ) -> tuple[pycolmap.Reconstruction, Agreement]:
         """Run the final adjustment of the largest model, and compare it with the images."""
-        model = adjust(attempt.models[0], keyframes, refine_intrinsics=refines)
+        model = adjust(
+            attempt.models[0], keyframes, refine_intrinsics=refines, keep_narrow=attempt.turned
+        )
         model = keep_one_place(model, keyframes)
         verdict = agreement(posed_features(model), attempt.matched.pairs)
         if refines:

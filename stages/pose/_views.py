@@ -16,6 +16,9 @@ pycolmap = later("pycolmap")
 
 __all__ = ["views_from"]
 
+LEAST_ANGLE_DEG = 0.5
+"""Triangulation angle below which a point only serves the poses of a turn, and is left out."""
+
 
 def views_from(
     model: pycolmap.Reconstruction,
@@ -39,8 +42,13 @@ def views_from(
     rows = [image.image_id - 1 for image in images]
     poses = invert(poses_of(images))
     arrays = ModelArrays.of(model)
-    xyz = arrays.points
     point, view, xy = _observations(arrays, images)
+    measured = _measured(arrays, poses[:, :3, 3], point, view)
+    if not measured.all():
+        kept = measured[point]
+        point, view, xy = (one.compress(kept, axis=0) for one in (point, view, xy))
+        point = np.cumsum(measured, dtype=np.int32)[point] - 1
+    xyz = arrays.points[measured]
     if normalize:
         poses, xyz = _normalized(poses, xyz, point, view)
     undistorted = undistorted or UndistortedKeyframes()
@@ -53,7 +61,7 @@ def views_from(
         T_world_camera=poses,
         points=xyz.astype(np.float32),
         points_rgb=_colors(pixels["images"], len(xyz), point, view, xy),
-        points_error_px=arrays.error_px.astype(np.float32),
+        points_error_px=arrays.error_px[measured].astype(np.float32),
         observed_point=point,
         observed_view=view,
         observed_xy=xy,
@@ -80,6 +88,14 @@ def _observations(arrays: ModelArrays, images: list[pycolmap.Image]) -> tuple[Ar
     known = np.isfinite(xy[:, 0] + xy[:, 1])
     xy = xy.astype(np.float32).compress(known, axis=0)
     return point[known].astype(np.int32), view[known].astype(np.int32), xy
+
+
+def _measured(arrays: ModelArrays, centers: Array, point: Array, view: Array) -> Array:
+    """Return which points have enough parallax from their cameras [V, 3], bool [P]."""
+    last = np.zeros(len(arrays.points), np.int32)
+    np.maximum.at(last, point, view)
+    distance = np.linalg.norm(arrays.points - centers[last], axis=1)
+    return arrays.baselines(centers) >= np.radians(LEAST_ANGLE_DEG) * distance
 
 
 def _normalized(poses: Array, xyz: Array, point: Array, view: Array) -> tuple[Array, Array]:

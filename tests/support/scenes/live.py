@@ -4,6 +4,7 @@ Each film is of rooms of its own.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import numpy as np
 
@@ -12,7 +13,7 @@ from tests.support.scenes.films import around, film
 from tests.support.scenes.furniture import furnish
 from tests.support.scenes.geometry import SPHERE, rigid, turn
 from tests.support.scenes.misleading import Scene, texel_m
-from tests.support.scenes.paths import Segment
+from tests.support.scenes.paths import Segment, with_turn_radius
 from tests.support.scenes.rooms_in_a_row import AGAIN, BACK, THERE, rooms_in_a_row, walk
 from tests.support.scenes.staged import Staged, clad, staged
 
@@ -53,6 +54,14 @@ def pan(width: int = 640) -> Staged:
     return staged(film(moves, 5, **_size(width)))
 
 
+def look_around(width: int = 640) -> Staged:
+    """Turn by twice the field of view between two walks, with the camera 10 cm before the axis."""
+    walk_s, speed = 3.0, 0.7
+    left, right = (Segment(f"truck-{side}", walk_s, speed) for side in ("left", "right"))
+    shot = staged(film([left, Segment("pan-left", 4.5, 2.2), right], 8, **_size(width)))
+    return replace(shot, path=with_turn_radius(shot.path, 0.1))
+
+
 def person(width: int = 640) -> Staged:
     """Move sideways while somebody comes towards the camera and passes it, there and back."""
     shot = film([Segment("truck-right", 4.5), Segment("truck-left", 4.5)], 6, **_size(width))
@@ -83,6 +92,7 @@ FILMS: dict[str, Callable[[int], Staged]] = {
     "corridor": corridor,
     "shaken": shaken,
     "pan": pan,
+    "look-around": look_around,
     "person": person,
     "covered": covered,
 }

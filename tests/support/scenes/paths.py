@@ -6,7 +6,7 @@ length; dolly-in moves along the optical axis; truck-right moves along the camer
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -112,6 +112,14 @@ def compose(
         focal_px=focal_px * np.exp(_summed(rates[:, LOG_FOCAL : LOG_FOCAL + 1], fps)[:, 0]),
         labels=tuple(labels),
     )
+
+
+def with_turn_radius(path: Path, radius_m: float) -> Path:
+    """Return the path of a camera that is held so far before the vertical axis of its turns."""
+    poses = path.T_world_camera.copy()
+    ahead = poses[:, :3, 2] * [1, 0, 1]
+    poses[:, :3, 3] += radius_m * (ahead - ahead.mean(axis=0))
+    return replace(path, T_world_camera=poses)
 
 
 def join(first: Path, second: Path) -> Path:

@@ -1,0 +1,133 @@
+"""A live camera turns on the spot: it is followed where the images allow it, and only there."""
+
+from dataclasses import replace
+from functools import cache
+
+import cv2
+import numpy as np
+import pytest
+
+from pipeline.contract import Context, Keyframes, Views
+from stages.pose import odometry
+from stages.pose._places import select
+from tests.stages.pose.test_pose import keyframes as keyframes_with
+from tests.support.scenes import trajectory_error
+from tests.support.scenes.films import film
+from tests.support.scenes.paths import Segment, with_turn_radius
+from tests.support.scenes.shading import shade
+from tests.support.scenes.staged import staged
+
+pytestmark = pytest.mark.slow
+
+MOVES = (
+    Segment("truck-left", 2.5, 0.7),
+    Segment("pan-left", 4.5, 2.2),
+    Segment("truck-right", 3.5, 0.7),
+)
+TURN = range(8, 22)
+"""Keyframes on the spot; they turn by twice the field of view."""
+BAR_PERCENT = 0.15
+
+
+@cache
+def filmed(radius_m: float, jitter: float = 1.0, seed: int = 20) -> tuple[Keyframes, np.ndarray]:
+    whole = staged(film(MOVES, seed, jitter=jitter))
+    whole = replace(whole, path=with_turn_radius(whole.path, radius_m))
+    frames = [*range(0, 290, 10)]
+    shown = [shade(whole.scene.solids, whole.scene.atlas, whole.camera(i)) for i in frames]
+    keyframes = replace(keyframes_with(np.stack(shown)), index=np.arange(len(frames)), growing=True)
+    return keyframes, whole.T_world_camera[frames]
+
+
+def opened(reports: list[object] | None = None) -> odometry.Model:
+    stage = odometry.Model(odometry.Config(growth=1, refine=True))
+    stage.open(Context(threads=1, report=([] if reports is None else reports).append))
+    return stage
+
+
+def followed(stage: odometry.Model, keyframes: Keyframes) -> Views:
+    views = stage.process(keyframes)
+    assert isinstance(views, Views)
+    return views
+
+
+def assert_whole(views: Views, keyframes: Keyframes, truth: np.ndarray) -> None:
+    assert views.index.tolist() == keyframes.index.tolist()
+    assert trajectory_error(views.T_world_camera, truth[views.index]).percent < BAR_PERCENT
+
+
+def off_center(keyframes: Keyframes) -> Keyframes:
+    """Return keyframes of 630x354 with the principal point at (320, 180)."""
+    return replace(keyframes, images=np.ascontiguousarray(keyframes.images[:, :-6, :-10]))
+
+
+def test_a_turn_by_hand_continues_the_place_and_is_reported() -> None:
+    (keyframes, truth), reports = filmed(0.05), list[object]()
+    stage = opened(reports)
+    assert_whole(followed(stage, keyframes), keyframes, truth)
+    assert_whole(followed(stage, replace(keyframes, growing=False)), keyframes, truth)
+    assert sum("turns on the spot" in str(one) for one in reports) == 1
+
+
+def test_a_turn_before_the_first_walk_gets_poses_but_no_points() -> None:
+    keyframes, truth = filmed(0.0)
+    keyframes = select(keyframes, keyframes.index >= TURN.start)
+    views = followed(opened(), keyframes)
+    assert_whole(views, keyframes, truth)
+    # A tremor measures no depth that is of use to others.
+    assert np.count_nonzero(views.observed_view == 0) < 30
+
+
+@pytest.mark.parametrize("seed", [20, 21])
+def test_a_tripod_carries_no_scale(seed: int) -> None:
+    keyframes, _ = filmed(0.0, 0.0, seed)
+    assert followed(opened(), keyframes).index[0] in TURN
+
+
+def test_the_principal_point_is_found_in_a_turn() -> None:
+    keyframes, truth = filmed(0.1)
+    views = followed(opened(), off_center(keyframes))
+    assert views.intrinsics[0, :2, 2] == pytest.approx((320, 180), abs=0.5)
+    assert_whole(views, keyframes, truth)
+
+
+def test_a_wrong_given_principal_point_stays_and_is_not_taken_for_parallax() -> None:
+    keyframes = off_center(filmed(0.0)[0])
+    K = np.array([[478.0, 0, 315], [0, 478, 177], [0, 0, 1]])
+    given = replace(keyframes, intrinsics=np.tile(K, (len(keyframes.index), 1, 1)))
+    views = followed(opened(), given)
+    assert views.intrinsics[0, :2, 2].tolist() == [315, 177]
+    assert views.index[0] in TURN
+
+
+def test_a_rolling_shutter_is_not_taken_for_a_principal_point() -> None:
+    keyframes, _ = filmed(0.1)
+    keyframes = select(keyframes, keyframes.index < 14)
+    shear = np.array([[1, 0.014, -2.5], [0, 1, 0]])
+    images = keyframes.images.copy()
+    for image in images[TURN.start :]:
+        image[:] = cv2.warpAffine(image, shear, (640, 360), borderMode=cv2.BORDER_REPLICATE)
+    views = followed(opened(), replace(keyframes, images=images))
+    assert views.intrinsics[0, :2, 2].tolist() == [320, 180]
+
+
+def test_a_turn_goes_on_from_a_snapshot() -> None:
+    keyframes, truth = filmed(0.1)
+    first, second = opened(), opened()
+    first.process(select(keyframes, keyframes.index < 18))
+    second.restore(first.snapshot())
+    assert_whole(followed(second, keyframes), keyframes, truth)
+
+
+def test_a_turn_still_connects_the_place_with_half_of_its_keyframes() -> None:
+    keyframes, truth = filmed(0.1)
+    stage = opened()
+    stage.process(select(keyframes, keyframes.index < 26))
+    fewer = select(keyframes, (keyframes.index % 2 == 0) | (keyframes.index >= TURN.stop))
+    assert_whole(followed(stage, fewer), fewer, truth)
+    assert_whole(followed(stage, replace(fewer, growing=False)), fewer, truth)
+
+
+def test_no_place_begins_with_a_turn_of_too_little_parallax() -> None:
+    keyframes, _ = filmed(0.1)
+    assert opened().process(select(keyframes, np.isin(keyframes.index, TURN[7:]))) is None
