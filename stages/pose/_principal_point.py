@@ -14,7 +14,7 @@ import numpy as np
 from pipeline.errors import later
 from stages.pose._adjustment import solve
 from stages.pose._model_arrays import poses_of
-from stages.pose._window import FITS, Window, nearest_images
+from stages.pose._window import FITS, LocalWindow, nearest_images
 
 pycolmap = later("pycolmap")
 
@@ -61,7 +61,7 @@ def better_camera(
     shift_px = float(np.linalg.norm((new.params - old.params)[old.principal_point_idxs()]))
     if not SHIFT[0] < shift_px / max(old.width, old.height) < SHIFT[1]:
         return None, shift_px
-    error_px, misfit_px = Window.of(free, image_id).residuals_px()
+    error_px, misfit_px = LocalWindow.of(free, image_id).residuals_px()
     if misfit_px > FITS * error_px or adjust(around, refine_intrinsics=True) < BETTER * loss:
         return None, shift_px
     return copy(new), shift_px

@@ -24,7 +24,7 @@ from stages.pose._mapping import MIN_ANGLE_DEG, POSE_INLIERS
 from stages.pose._matching import EPIPOLAR_PX, Pair
 from stages.pose._model_arrays import poses_of
 from stages.pose._place_model import PlaceModel
-from stages.pose._window import FITS, Window, nearest_images, world_rays
+from stages.pose._window import FITS, LocalWindow, nearest_images, world_rays
 
 pycolmap = later("pycolmap")
 
@@ -94,7 +94,7 @@ def follow_turn(
         Whether the image has left the well triangulated points behind, and added others.
     """
     model = place.model
-    window = Window.of(model, image_id)
+    window = LocalWindow.of(model, image_id)
     depth = window.typical_depth()
     error_px, misfit_px = window.residuals_px()
     added = list[int]()
@@ -107,7 +107,7 @@ def follow_turn(
     _remove(model, _outliers(window, depth))
     count = max(min(ADJUSTED, model.num_reg_images() - FIXED), 1)
     solve_locally(model, nearest_images(model, image_id, count), place.loss_scale_px)
-    window = Window.of(model, image_id)
+    window = LocalWindow.of(model, image_id)
     _remove(model, _outliers(window, depth))
     if _parallax_px(window) < CONTRADICTED * error_px:
         _remove(model, added)
@@ -125,10 +125,10 @@ def restore_turns(place: PlaceModel, pairs: list[Pair], align: Callable[[], obje
     if not model.num_points3D():
         return
     ids = sorted(model.reg_image_ids())
-    depth = Window.of(model, ids[0], len(ids)).typical_depth()
+    depth = LocalWindow.of(model, ids[0], len(ids)).typical_depth()
     for image_id in ids:
         if model.image(image_id).num_points3D < COMPLETE * _matched(image_id, pairs):
-            window = Window.of(model, image_id)
+            window = LocalWindow.of(model, image_id)
             added += _add_points(model, window, pairs, depth, RESTORED_PX)
             _remove(model, _outliers(window, depth))
             sparse.append(image_id)
@@ -136,7 +136,7 @@ def restore_turns(place: PlaceModel, pairs: list[Pair], align: Callable[[], obje
     _remove(model, [i for i in filter(model.exists_point3D, added) if not _is_aligned(place, i)])
     solve_locally(model, sparse, place.loss_scale_px, poses=False)
     for image_id in sparse[:: ADJUSTED // 2]:
-        _remove(model, _outliers(Window.of(model, image_id), depth))
+        _remove(model, _outliers(LocalWindow.of(model, image_id), depth))
 
 
 def is_supported(model: pycolmap.Reconstruction, image_id: int, pairs: list[Pair]) -> bool:
@@ -159,7 +159,7 @@ def _matched(image_id: int, pairs: list[Pair]) -> int:
     return max((len(pair.inliers) for pair in pairs if image_id - 1 in (pair.i, pair.j)), default=0)
 
 
-def _wide(window: Window, rows: Array, depth: float) -> Array:
+def _wide(window: LocalWindow, rows: Array, depth: float) -> Array:
     """Return which of some points have a baseline that COLMAP accepts at a depth, bool [N]."""
     return window.baseline[rows] >= np.radians(MIN_ANGLE_DEG) * depth
 
@@ -170,7 +170,7 @@ def _needed_px(error_px: float, misfit_px: float, off_center_px: float) -> float
     return max(NOISE_OF_IMAGE * error_px, MISFIT * excess_px, OFF_CENTER * off_center_px)
 
 
-def _widest_px(window: Window, depth: float) -> float:
+def _widest_px(window: LocalWindow, depth: float) -> float:
     """Return the largest parallax at a depth between the first image and one of its neighbors."""
     centers = np.array([one.projection_center() for one in window.images[: 1 + COMPARED]])
     baseline = float(np.linalg.norm(centers - centers[0], axis=1).max())
@@ -178,7 +178,11 @@ def _widest_px(window: Window, depth: float) -> float:
 
 
 def _add_points(
-    model: pycolmap.Reconstruction, window: Window, pairs: list[Pair], depth: float, least_px: float
+    model: pycolmap.Reconstruction,
+    window: LocalWindow,
+    pairs: list[Pair],
+    depth: float,
+    least_px: float,
 ) -> list[int]:
     """Make points of the `_unused_matches`; return their ids.
 
@@ -210,7 +214,7 @@ def _add_points(
     return added
 
 
-def _unused_matches(window: Window, pairs: list[Pair]) -> Array:
+def _unused_matches(window: LocalWindow, pairs: list[Pair]) -> Array:
     """Return the unique matches of the first image without a point on either side.
 
     Returns:
@@ -241,14 +245,14 @@ def _in_range(ratio: Array) -> Array:
     return (ratio > 1 / RANGE) & (ratio < RANGE)
 
 
-def _outliers(window: Window, depth: float) -> list[int]:
+def _outliers(window: LocalWindow, depth: float) -> list[int]:
     """Return the ids of the points with a short baseline that are far from the typical depth."""
     views = range(min(ADJUSTED, len(window.images)))
     rows = np.concatenate([window.seen(v)[~_in_range(window.distances(v) / depth)] for v in views])
     return window.point_id[rows[~_wide(window, rows, depth)]].tolist()
 
 
-def _parallax_px(window: Window) -> float:
+def _parallax_px(window: LocalWindow) -> float:
     """Return the largest median residual of a pure rotation from the first image to a neighbor."""
     image, largest = window.images[0], 0.0
     for view, other in enumerate(window.images[1 : 1 + COMPARED], 1):

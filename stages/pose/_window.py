@@ -14,7 +14,7 @@ from stages.pose._model_arrays import ModelArrays, poses_of
 
 pycolmap = later("pycolmap")
 
-__all__ = ["FITS", "Window", "nearest_images", "world_rays"]
+__all__ = ["FITS", "LocalWindow", "nearest_images", "world_rays"]
 
 IMAGES = 16
 """Number of images of a window."""
@@ -40,7 +40,7 @@ def world_rays(image: pycolmap.Image, xy: Array) -> Array:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Window:
+class LocalWindow:
     """The `nearest_images` of a model, in that order; it is outdated once the model changes."""
 
     images: list[pycolmap.Image]
