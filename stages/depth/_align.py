@@ -87,20 +87,18 @@ class Alignment:
         return np.where(inside, value, np.float32(np.nan)).astype(np.float32, copy=False)
 
 
-def anchors_of(views: Views) -> list[Anchors]:
-    """Return the sparse points that each view observes, as measured depths."""
-    xyz = views.points.astype(np.float64)[views.observed_point]
-    R, t = views.T_world_camera[:, :3, :3], views.T_world_camera[:, :3, 3]
-    # z of R^T (x - t), for the view of each observation.
-    z = np.sum((xyz - t[views.observed_view]) * R[views.observed_view, :, 2], axis=1)
+def anchors_of(views: Views, some: list[int] | None = None) -> list[Anchors]:
+    """Return the sparse points that each view observes, or each of `some`, as measured depths."""
     rows, columns = views.images.shape[1:3]
-    xy = views.observed_xy.astype(np.float64)
-    with np.errstate(invalid="ignore"):
-        sound = np.isfinite(z) & (z > 0) & np.all((xy >= 0) & (xy < (columns, rows)), axis=1)
     found = []
-    for k in range(len(views.images)):
-        mine = sound & (views.observed_view == k)
-        found.append(Anchors(xy[mine], z[mine]))
+    for k in range(len(views.images)) if some is None else some:
+        mine, T = np.flatnonzero(views.observed_view == k), views.T_world_camera[k]
+        xy = views.observed_xy[mine].astype(np.float64)
+        # z of R^T (x - t).
+        z = np.sum((views.points[views.observed_point[mine]] - T[:3, 3]) * T[:3, 2], axis=1)
+        with np.errstate(invalid="ignore"):
+            sound = np.isfinite(z) & (z > 0) & np.all((xy >= 0) & (xy < (columns, rows)), axis=1)
+        found.append(Anchors(xy[sound], z[sound]))
     return found
 
 

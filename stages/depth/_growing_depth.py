@@ -12,7 +12,9 @@ from pipeline.contract import Views
 from pipeline.errors import PartNotMade
 from pipeline.shared_memory import GrowingStack
 from stages._geometry.transforms import invert
+from stages.depth._align import anchors_of
 from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth
+from stages.depth._realignment import realigned
 
 __all__ = ["QUICK", "GrowingDepth", "select_views"]
 
@@ -38,10 +40,6 @@ were left out: what is new must not wait for them. Measured on an arc whose firs
 MANY = 3
 """Number of new views from which only every other one is estimated at once, as when a place begins.
 These show nearly all that the others do, which follow with later states."""
-LEAST_POINTS = 20
-"""Number of sparse points that give the scale of a map that is not estimated again yet."""
-SAME_SCALE = 5e-4
-"""Change of that scale below which the map stays, and need not be copied."""
 KEPT = 3 * BESIDE
 """Number of newest views whose estimates are kept."""
 LEFT_BYTES = 150_000_000
@@ -82,7 +80,7 @@ class GrowingDepth:
         Args:
             views: All views so far.
             late: Whether the next ones wait already. Only every other new view is then estimated,
-                and moved ones are rescaled. Measured on six films that are always late: a fifth
+                and moved ones are realigned. Measured on six films that are always late: a fifth
                 less time, and F-scores at most .014 lower.
 
         Raises:
@@ -104,8 +102,9 @@ class GrowingDepth:
         }
         has_map = np.isin(index, list(self._maps))
         due = _urgent(~holds, has_map, late=late) if views.growing else ~holds
-        for row in np.flatnonzero(~holds & ~due & has_map):
-            self._maps[index[row]] = _rescaled(self._maps[index[row]], views, int(row))
+        moved = np.flatnonzero(~holds & ~due & has_map).tolist()
+        for row, anchors in zip(moved, anchors_of(views, moved), strict=True):
+            self._maps[index[row]] = realigned(self._maps[index[row]], anchors)
         if due.any():
             self._estimate(views, due, cameras)
             self._cameras |= {index[row]: cameras[index[row]] for row in np.flatnonzero(due)}
@@ -169,20 +168,6 @@ def _urgent(
         urgent[new] = True
         urgent[older[np.argsort(has_map[older], kind="stable")][:AGAIN]] = True
     return urgent
-
-
-def _rescaled(depth: npt.NDArray[np.float32], views: Views, row: int) -> npt.NDArray[np.float32]:
-    """Return the depth map [H, W] of a view in the scale of the sparse points as they are now."""
-    mine = views.observed_view == row
-    xyz = views.points[views.observed_point[mine]]
-    T = invert(views.T_world_camera[row])
-    z = xyz @ T[2, :3] + T[2, 3]
-    height, width = depth.shape
-    x, y = np.clip(views.observed_xy[mine].astype(np.int64), 0, (width - 1, height - 1)).T
-    ratio = z / depth[y, x]
-    ratio = ratio[np.isfinite(ratio)]
-    scale = np.float32(np.median(ratio) if len(ratio) >= LEAST_POINTS else 1)
-    return depth if abs(scale - 1) < SAME_SCALE else depth * scale
 
 
 def _same(cameras: list[Camera], others: list[Camera]) -> npt.NDArray[np.bool_]:
