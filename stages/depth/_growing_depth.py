@@ -19,14 +19,20 @@ from stages.depth._realignment import realigned
 __all__ = ["QUICK", "GrowingDepth", "select_views"]
 
 QUICK = Effort(
-    sweep_step_px=1.4,
+    sweep_px=320,
+    sweep_step_px=2.6,
     sweep_reach=0.7,
     adjacent=True,
     unseen_cost=55,
     plane_points=3000,
     confirmed=1,
+    tolerance=1.5,
+    rim_px=1,
 )
-"""Measured on three films at 640x360: steps of 1 px give no better F-scores of the cloud at 5 cm.
+"""Measured on six films at 640x360: larger images with fewer planes give F-scores of the cloud at
+5 cm that are .006 higher than 240 px with steps of 1.4 px, in a tenth more time. With this
+tolerance and rim, 76 of 878 surfaces are late or missing instead of 105, at a precision of .90
+instead of .91.
 With few neighbors, one that agrees is enough: means over all states of .79, .76 and .71 instead of
 .76, .75 and .71. With an `unseen_cost` of 45 to 80, F-scores of six films are .001 to .007
 higher. The adjacent views in the sweep give the F-scores of the best four within .006, in a fifth
@@ -47,6 +53,8 @@ LEFT_BYTES = 150_000_000
 MOVED, TURNED, ZOOMED = 0.02, 0.001, 0.005
 """Changes of a view relative to the one before it from which its depth is estimated again:
 translation as a share of their distance, rotation in rad, and focal length as a share."""
+SLIGHTLY = 0.2
+"""Share of these changes from which a map is realigned."""
 
 
 Camera = tuple[npt.NDArray[np.float64], float]
@@ -64,6 +72,8 @@ class GrowingDepth:
         self._maps: dict[int, npt.NDArray[np.float32]] = {}
         self._cameras: dict[int, Camera] = {}
         """With which each map was made."""
+        self._aligned: dict[int, Camera] = {}
+        """With which each was last fitted to the sparse points."""
         self._estimates: dict[int, tuple[Estimates, Camera]] = {}
         """What the newest maps were made from, and with which cameras."""
         self._left: list[dict[int, tuple[npt.NDArray[np.float32], Camera]]] = []
@@ -102,15 +112,15 @@ class GrowingDepth:
         }
         has_map = np.isin(index, list(self._maps))
         due = _urgent(~holds, has_map, late=late) if views.growing else ~holds
-        moved = np.flatnonzero(~holds & ~due & has_map).tolist()
-        for row, anchors in zip(moved, anchors_of(views, moved), strict=True):
-            self._maps[index[row]] = realigned(self._maps[index[row]], anchors)
+        self._realign(views, has_map & ~due, cameras)
         if due.any():
             self._estimate(views, due, cameras)
             self._cameras |= {index[row]: cameras[index[row]] for row in np.flatnonzero(due)}
+            self._realign(views, due, cameras)
         # What belongs to no view any more would be taken for the depth of one that comes back.
         self._maps = {i: self._maps[i] for i in index if i in self._maps}
         self._cameras = {i: self._cameras[i] for i in self._maps}
+        self._aligned = {i: self._aligned[i] for i in self._maps}
         unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
         return self._stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
 
@@ -128,6 +138,20 @@ class GrowingDepth:
             # A small place is soon estimated again, and is often a false start.
             smallest = sizes.index(min(sizes))
             del self._left[smallest], sizes[smallest]
+
+    def _realign(
+        self, views: Views, some: npt.NDArray[np.bool_], cameras: dict[int, Camera]
+    ) -> None:
+        """Fit the maps of some views to the sparse points, if they are new or their views moved.
+
+        A new map has a part of the error of the older ones that it was compared with.
+        """
+        index = views.index.tolist()
+        before = [self._aligned.get(i, UNKNOWN) for i in index]
+        rows = np.flatnonzero(some & ~_same([cameras[i] for i in index], before, SLIGHTLY)).tolist()
+        for row, anchors in zip(rows, anchors_of(views, rows), strict=True):
+            i = index[row]
+            self._maps[i], self._aligned[i] = realigned(self._maps[i], anchors), cameras[i]
 
     def _estimate(
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]
@@ -150,7 +174,7 @@ class GrowingDepth:
             # The camera turns on the spot. Earlier views keep their depth.
             maps = np.full((len(wanted), *views.images.shape[1:3]), np.nan, np.float32)
         for n, depth in zip(wanted, maps, strict=True):
-            self._maps[index[n]] = depth
+            self._maps[index[n]], self._aligned[index[n]] = depth, UNKNOWN
         self._estimates |= {index[n]: (made, cameras[index[n]]) for n, made in known.items()}
 
 
@@ -170,10 +194,10 @@ def _urgent(
     return urgent
 
 
-def _same(cameras: list[Camera], others: list[Camera]) -> npt.NDArray[np.bool_]:
+def _same(cameras: list[Camera], others: list[Camera], share: float = 1) -> npt.NDArray[np.bool_]:
     """Return whether depth that was estimated with the other camera holds, for each of some.
 
-    A place that moves as a whole changes no depth.
+    A place that moves as a whole changes no depth. `share` is a factor on the tolerances.
     """
     step, known = (np.array([T for T, _ in some]).reshape(-1, 4, 4) for some in (cameras, others))
     focal, known_focal = (np.array([focal for _, focal in some]) for some in (cameras, others))
@@ -182,7 +206,7 @@ def _same(cameras: list[Camera], others: list[Camera]) -> npt.NDArray[np.bool_]:
     turned = np.linalg.norm(step[:, :3, :3] - known[:, :3, :3], axis=(1, 2)) / np.sqrt(2)
     zoomed = np.abs(focal / known_focal - 1)
     # NaN compares as False.
-    return (moved <= MOVED * far) & (turned < TURNED) & (zoomed < ZOOMED)
+    return (moved <= share * MOVED * far) & (turned < share * TURNED) & (zoomed < share * ZOOMED)
 
 
 def select_views(views: Views, rows: npt.ArrayLike) -> Views:

@@ -46,7 +46,6 @@ CERTAIN = 3
 """Minimum agreement of a pixel that large planes are fitted to."""
 LEAST_SUPPORT = 1.0
 """Minimum number of neighbors, by weight, that must match a window on a continued plane."""
-RIM_PX = 2
 
 
 class PhotometricOptions(Options):
@@ -57,7 +56,11 @@ class PhotometricOptions(Options):
         0.01, gt=0, le=1, description="maximum expected error of a depth, share of it"
     )
     consistency: float = Field(
-        0.008, gt=0, le=0.5, description="maximum difference of neighboring maps, share of depth"
+        0.008,
+        gt=0,
+        le=0.5,
+        description="maximum difference of neighboring maps, share of depth; half as much "
+        "again while a place grows",
     )
 
 
@@ -83,6 +86,10 @@ class Effort:
     """Number of points that the planes of the scene are found with."""
     confirmed: int = 2
     """Minimum agreement of a pixel that is kept."""
+    tolerance: float = 1.0
+    """Factor on the option `consistency`, for maps that are compared with rough ones."""
+    rim_px: int = 2
+    """Width of the rim that is dropped from a surface in front of another."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,10 +208,10 @@ class PhotometricDepth:
     ) -> Iterator[Map]:
         """Return the inverse depths [H, W] of each of the `rows` that are kept; 0 elsewhere."""
         rig, scale, least = matcher.rig, matcher.scale, self._effort.confirmed
+        tolerance = self._effort.tolerance * self._options.consistency
 
         def compared(i: int, near: Map) -> npt.NDArray[np.bool_]:
-            mates, tolerance = matcher.neighbors[i], self._options.consistency
-            agreeing = agreement(rig, i, mates, near, witnesses, tolerance, scale)
+            agreeing = agreement(rig, i, matcher.neighbors[i], near, witnesses, tolerance, scale)
             return np.stack([agreeing >= matcher.enough(i, votes) for votes in (least, CERTAIN)])
 
         confirmed, sure = np.stack(list(pool.map(compared, rows, near)), axis=1)
@@ -217,7 +224,7 @@ class PhotometricDepth:
             good = on_plane | confirmed
             good &= expected_error(evidence) <= self._options.max_error
             found = np.where(on_plane, plane, near)
-            return np.where(good & ~near_rims(found, RIM_PX), found, np.float32(0))
+            return np.where(good & ~near_rims(found, self._effort.rim_px), found, np.float32(0))
 
         return pool.map(one, rows, near, confirmed, sure)
 

@@ -207,7 +207,14 @@ class Counter:
         return maps
 
 
+def without_observations(views: Views) -> Views:
+    """Return views whose maps stay as the `Counter` made them."""
+    names = "observed_view", "observed_point", "observed_xy"
+    return dataclasses.replace(views, **{name: getattr(views, name)[:0] for name in names})
+
+
 def test_only_what_is_new_or_has_moved_is_estimated_again(views: Views) -> None:
+    views = without_observations(views)
     estimator = Counter()
     asked, growing = estimator.asked, GrowingDepth(estimator)
     index = views.index.tolist()
@@ -243,6 +250,7 @@ def test_an_old_view_is_confirmed_by_the_maps_beside_it(
 
 @pytest.mark.parametrize("last", [range(4), range(8)], ids=["returns", "joined"])
 def test_a_place_that_was_left_keeps_its_depth(views: Views, last: range) -> None:
+    views = without_observations(views)
     growing = GrowingDepth(Counter())
     for rows in (range(3), range(5, 8), last):
         maps = growing.update(part(views, list(rows), growing=True))
