@@ -146,6 +146,14 @@ class Agreement:
             or self.better_focal_px is not None
         )
 
+    def resolves(self, first: Agreement) -> bool:
+        """Return whether this model of the same images removes the doubts about a first one.
+
+        One that is as bent does not, even if its larger errors hide that.
+        """
+        error_px = min(self.error_px, first.error_px) if first.bent else self.error_px
+        return not replace(self, error_px=error_px).doubtful
+
     def reason(self, pts_ns: Array) -> str:
         """Return why the reconstruction is doubtful, with figures.
 

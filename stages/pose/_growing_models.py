@@ -140,8 +140,6 @@ class GrowingModels:
         """Verified matches."""
         self.twins: tuple[int, int] | None = None
         """Times of the first two keyframes that look the same but are too far apart for it, ns."""
-        self.bridged: int | None = None
-        """Time of the first keyframe whose scale rests on points with little parallax, ns."""
 
     @property
     def here(self) -> pycolmap.Reconstruction | None:
@@ -388,17 +386,16 @@ class GrowingModels:
         if (place.centered_at or place.turned) and turns_on_the_spot(place.model, row + 1):
             mapper.triangulate(row + 1)
             mapper.close()
-            if self._follow_turn(place, keyframes, row) and row == place.rows[-1]:
-                self.bridged = self.bridged or int(keyframes.pts_ns[row])
+            self._follow_turn(place, keyframes, row)
         else:
             mapper.extend(row + 1, adjust=adjust)
             mapper.close()
         if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
             self._lenses.update(place.model)
 
-    def _follow_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> bool:
+    def _follow_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
         align = partial(self._refine_observations, place, keyframes)
-        return follow_turn(place, row + 1, self.pairs, align)
+        follow_turn(place, row + 1, self.pairs, align)
 
     def _located(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -634,6 +631,7 @@ class GrowingModels:
             return None
         both = PlaceModel(self._model(keyframes, *merged), len(merged[0]))
         both.bent, both.judged_at = larger.bent, larger.judged_at
+        both.centered_at, both.off_center_px = larger.centered_at, larger.off_center_px
         both.turned = larger.turned or smaller.turned
         self._with_turns(both, keyframes)
         self._refine(both, keyframes, row)

@@ -88,6 +88,7 @@ class Odometry(StructureFromMotion[C]):
         """Source indices of the keyframes of the place that was passed on last."""
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
+        self._warned_of_turn = False
         self._undistorted = UndistortedKeyframes()
         if self.config.growth < EXACT:
             # It takes 0.4 s, which would delay the first loop.
@@ -114,16 +115,10 @@ class Odometry(StructureFromMotion[C]):
             PartNotMade: The stream has ended and there is no place.
         """
         keyframes = with_usable_intrinsics(keyframes)
-        twins, bridged = self._models.twins, self._models.bridged
+        twins = self._models.twins
         self._models.add(keyframes)
         if self._models.twins and not twins:
             self.warn(twins_warning(self._models.twins))
-        if self._models.bridged and not bridged:
-            self.warn(
-                f"the camera turns on the spot at {self._models.bridged / 1e9:.1f} s: what it sees "
-                "only from there may lack depth, and lengths before and after may differ by some "
-                "percent; take a step sideways while turning"
-            )
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)
@@ -191,6 +186,11 @@ class Odometry(StructureFromMotion[C]):
                 return ""
         return why_no_motion(keyframes)
 
+    def _warn_of_turn(self, views: Views, keyframes: Keyframes) -> bool:
+        """Warn once, and not with each state of the place."""
+        self._warned_of_turn = self._warned_of_turn or super()._warn_of_turn(views, keyframes)
+        return self._warned_of_turn
+
     def _maps_again(self, count: int) -> bool:
         """Return whether so many keyframes of grown places may be matched and mapped again."""
         return self.config.refine and count <= MOST_MAPPED
@@ -214,6 +214,7 @@ class Odometry(StructureFromMotion[C]):
         views = views_from(
             model, keyframes, scale="arbitrary", normalize=False, undistorted=self._undistorted
         )
+        self._warn_of_turn(views, keyframes)
         return replace(views, growing=True, incremental=True)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
@@ -229,4 +230,5 @@ class Odometry(StructureFromMotion[C]):
         self.measure("registered_share", len(views.index) / count)
         self._name_left_out(keyframes, np.isin(keyframes.index, views.index), np.zeros(count, bool))
         self._measure(model, views)
+        self._warn_of_turn(views, keyframes)
         return replace(views, incremental=True)

@@ -53,6 +53,7 @@ from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import compile_kernels
 from stages.pose._places import join_places, reconstruct_places, select
 from stages.pose._same_place import keep_one_place, show_one_place
+from stages.pose._turn_warning import turn_warning
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -156,7 +157,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 6
+    version = 7
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -243,6 +244,7 @@ class StructureFromMotion(ColmapStage[C]):
         if verdict.doubtful:
             self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
+        self._warn_of_turn(views, place.keyframes)
         self._measure(place.model, views)
         self.measure("unexplained_by_turn_share", place.matched.evidence.unexplained)
         self.measure("contradicted_matches_share", verdict.contradicted)
@@ -250,6 +252,13 @@ class StructureFromMotion(ColmapStage[C]):
         self.measure("common_residual_px", verdict.bent_px)
         self.measure("median_residual_px", verdict.error_px)
         return views
+
+    def _warn_of_turn(self, views: Views, keyframes: Keyframes) -> bool:
+        """Report a turn on the spot in a video; return whether there is one."""
+        text = "" if keyframes.names else turn_warning(views)
+        if text:
+            self.warn(text)
+        return bool(text)
 
     def _joined(
         self, keyframes: Keyframes, one: Reconstruction, other: Reconstruction
@@ -344,7 +353,7 @@ class StructureFromMotion(ColmapStage[C]):
                     second = self._adjusted(other, known, refines=refined)
                     # Nothing is left to contradict a model whose points were all rejected.
                     least = max(LEFT_SHARE * count, 1)
-                    if not second[1].doubtful and second[0].num_points3D() >= least:
+                    if second[1].resolves(verdict) and second[0].num_points3D() >= least:
                         (model, verdict), keyframes, refines = second, known, refined
                         break
         if not jumped or verdict.jumps:

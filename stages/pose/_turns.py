@@ -81,7 +81,7 @@ def turns_on_the_spot(model: pycolmap.Reconstruction, image_id: int) -> bool:
 
 def follow_turn(
     place: PlaceModel, image_id: int, pairs: list[Pair], align: Callable[[], object]
-) -> bool:
+) -> None:
     """Add the points with little parallax of an image that has a pose, and adjust its surroundings.
 
     Args:
@@ -89,9 +89,6 @@ def follow_turn(
         image_id: The image.
         pairs: Verified matches.
         align: Refines the observations of the points of the image.
-
-    Returns:
-        Whether the image has left the well triangulated points behind, and added others.
     """
     model = place.model
     window = LocalWindow.of(model, image_id)
@@ -111,9 +108,7 @@ def follow_turn(
     _remove(model, _outliers(window, depth))
     if _parallax_px(window) < CONTRADICTED * error_px:
         _remove(model, added)
-    continues = any(map(model.exists_point3D, added))
-    place.turned |= continues
-    return continues and int(_wide(window, window.seen(0), depth).sum()) < POSE_INLIERS
+    place.turned |= any(map(model.exists_point3D, added))
 
 
 def restore_turns(place: PlaceModel, pairs: list[Pair], align: Callable[[], object]) -> None:

@@ -104,7 +104,7 @@ def _normalized(poses: Array, xyz: Array, point: Array, view: Array) -> tuple[Ar
     z = np.einsum("nj,nj->n", to_camera[:, 2, :3], xyz[point]) + to_camera[:, 2, 3]
     unit = float(np.median(z[z > 0])) if np.any(z > 0) else 1.0
     xyz = xyz @ R_up.T / unit
-    origin = np.median(xyz, axis=0)
+    origin = np.median(xyz, axis=0) if len(xyz) else np.zeros(3)
     poses = poses.copy()
     poses[:, :3, 3] = poses[:, :3, 3] @ R_up.T / unit - origin
     poses[:, :3, :3] = R_up @ poses[:, :3, :3]
