@@ -188,3 +188,16 @@ def test_a_hall_of_equal_rooms_is_not_folded():
     assert len(views.index) == len(images)
     assert trajectory_error(views.T_world_camera, way.T_world_camera).percent < 0.2
     assert not [event for event in events if isinstance(event, Loss)]
+
+
+def test_a_second_model_does_not_hide_its_bend_in_larger_errors(posed: PosedFeatures) -> None:
+    """The figures are those of two trajectories that were 1.6 and 5.7 % off."""
+    right = agreement(posed, [])
+    first = replace(right, bent_px=0.175, error_px=0.252)
+    second = replace(right, bent_px=0.185, error_px=0.312)
+    assert first.doubtful
+    assert not second.doubtful
+    assert not second.resolves(first)
+    assert replace(second, bent_px=0.1).resolves(first)
+    assert second.resolves(replace(right, contradicted=0.9))
+    assert not replace(right, contradicted=0.9).resolves(first)

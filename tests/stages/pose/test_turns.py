@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Context, Keyframes, Views
-from stages.pose import odometry
+from stages.pose import colmap, odometry
 from stages.pose._places import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import trajectory_error
@@ -66,6 +66,14 @@ def test_a_turn_by_hand_continues_the_place_and_is_reported() -> None:
     stage = opened(reports)
     assert_whole(followed(stage, keyframes), keyframes, truth)
     assert_whole(followed(stage, replace(keyframes, growing=False)), keyframes, truth)
+    assert sum("turns on the spot" in str(one) for one in reports) == 1
+
+
+def test_a_turn_that_colmap_follows_is_reported_as_well() -> None:
+    (keyframes, _), reports = filmed(0.3), list[object]()
+    stage = colmap.Model(colmap.Config(features=500))
+    stage.open(Context(threads=1, report=reports.append))
+    stage.process(replace(select(keyframes, keyframes.index < 18), growing=False))
     assert sum("turns on the spot" in str(one) for one in reports) == 1
 
 
