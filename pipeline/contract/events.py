@@ -20,6 +20,8 @@ class Warn:
     """A warning about a fallback or a doubtful result."""
 
     text: str
+    lasting: bool = False
+    """Whether it also holds for all later states of a growing place."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -223,9 +223,12 @@ class Stage(Generic[C]):
         """Report the progress of a long call, with a short status text."""
         self.context.report(Progress(done=done, total=total, note=note))
 
-    def warn(self, text: str) -> None:
-        """Warn the user of a fallback or a doubtful result; also written to the manifest."""
-        self.context.report(Warn(text=text))
+    def warn(self, text: str, *, lasting: bool = False) -> None:
+        """Warn the user of a fallback or a doubtful result; also written to the manifest.
+
+        A warning about a state of a growing place is dropped with the next, unless it is `lasting`.
+        """
+        self.context.report(Warn(text=text, lasting=lasting))
 
     def lost(self, what: str, why: str) -> None:
         """Report that a piece of the source could not be used; the run then exits with code 4."""

@@ -26,6 +26,8 @@ class Meter:
     seconds: float = 0.0
     """Wall time spent inside the stage."""
     warnings: list[str] = field(default_factory=list[str])
+    lasting: list[str] = field(default_factory=list[str])
+    """The warnings that `forget_reports` keeps."""
     losses: list[Loss] = field(default_factory=list[Loss])
     metrics: dict[str, float] = field(default_factory=dict[str, float])
     curves: dict[str, list[list[float]]] = field(default_factory=dict[str, list[list[float]]])
@@ -37,6 +39,8 @@ class Meter:
         """Record a warning, a loss or a metric; repeated warnings count once."""
         if isinstance(event, Warn) and event.text not in self.warnings:
             self.warnings.append(event.text)
+            if event.lasting:
+                self.lasting.append(event.text)
         elif isinstance(event, Loss):
             self.losses.append(event)
         elif isinstance(event, Metric) and event.at_s is not None:
@@ -50,8 +54,8 @@ class Meter:
             self.artifacts[event.path] = event.kind
 
     def forget_reports(self) -> None:
-        """Drop warnings, losses and metrics, which a later call reports again."""
-        self.warnings, self.losses, self.metrics = [], [], {}
+        """Drop the warnings, losses and metrics that a later call reports again."""
+        self.warnings, self.losses, self.metrics = list(self.lasting), [], {}
 
     def timed(self) -> Timed:
         """Return a context manager that adds the wall time spent inside it."""

@@ -145,7 +145,8 @@ class Model(Stage[Config]):
                 return grid
             self.warn(
                 f"the scene does not fit into {MAX_BLOCKS} blocks with voxels of {voxel:.4g}; "
-                f"using {voxel * 1.5:.4g}"
+                f"using {voxel * 1.5:.4g}",
+                lasting=True,
             )
             voxel *= 1.5
 

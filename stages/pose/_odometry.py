@@ -118,7 +118,7 @@ class Odometry(StructureFromMotion[C]):
         twins = self._models.twins
         self._models.add(keyframes)
         if self._models.twins and not twins:
-            self.warn(twins_warning(self._models.twins))
+            self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)

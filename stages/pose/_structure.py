@@ -257,7 +257,7 @@ class StructureFromMotion(ColmapStage[C]):
         """Report a turn on the spot in a video; return whether there is one."""
         text = "" if keyframes.names else turn_warning(views)
         if text:
-            self.warn(text)
+            self.warn(text, lasting=True)
         return bool(text)
 
     def _joined(

@@ -7,7 +7,7 @@ import sys
 
 import numpy as np
 
-from pipeline.contract import Loss, Metric
+from pipeline.contract import Loss, Metric, Warn
 from pipeline.telemetry.meter import MOST_POINTS, Meter, meter_from_dict, meter_to_dict
 
 
@@ -38,3 +38,13 @@ def test_the_peak_of_memory_is_not_that_of_the_process_that_started_this_one() -
     program = "from pipeline.telemetry import peak_memory_bytes; print(peak_memory_bytes())"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
     assert 10 << 20 < int(run.stdout) < ours.nbytes
+
+
+def test_only_lasting_warnings_stay_for_the_next_state_of_a_place() -> None:
+    meter = Meter()
+    for _ in range(2):
+        meter.take(Warn(text="of this state"))
+        meter.take(Warn(text="of all", lasting=True))
+        meter = meter_from_dict(meter_to_dict(meter))
+        meter.forget_reports()
+    assert meter.warnings == ["of all"]

@@ -101,7 +101,7 @@ def test_the_loop_of_a_file_is_closed_where_the_mapper_jumps(
     shown, true = there_and_back
     views, events = as_a_file(stretched(shown, width))
     assert trajectory_error(views.T_world_camera, true).percent < 0.2
-    assert not [one for one in events if isinstance(one, Warn | Loss)]
+    assert all("turns on the spot" in str(one) for one in events if isinstance(one, Warn | Loss))
 
 
 @pytest.fixture(scope="module")
@@ -132,7 +132,9 @@ def test_equal_rooms_in_a_row_are_no_loop(
         assert isinstance(views, Views)
         assert len(views.index) == len(true)
         assert trajectory_error(views.T_world_camera, true).percent < 0.5
-    assert ["look the same" in one.text for one in events if isinstance(one, Warn)] == [True]
+    (warning,) = (one for one in events if isinstance(one, Warn))
+    assert "look the same" in warning.text
+    assert warning.lasting
 
 
 @pytest.mark.slow

@@ -1,7 +1,10 @@
 """A live camera turns on the spot: it is followed where the images allow it, and only there."""
 
+import subprocess
+import sys
 from dataclasses import replace
 from functools import cache
+from pathlib import Path
 
 import cv2
 import numpy as np
@@ -11,7 +14,7 @@ from pipeline.contract import Context, Keyframes, Views
 from stages.pose import colmap, odometry
 from stages.pose._places import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
-from tests.support.scenes import trajectory_error
+from tests.support.scenes import encode, trajectory_error
 from tests.support.scenes.films import film
 from tests.support.scenes.paths import Segment, with_turn_radius
 from tests.support.scenes.shading import shade
@@ -67,6 +70,15 @@ def test_a_turn_by_hand_continues_the_place_and_is_reported() -> None:
     assert_whole(followed(stage, keyframes), keyframes, truth)
     assert_whole(followed(stage, replace(keyframes, growing=False)), keyframes, truth)
     assert sum("turns on the spot" in str(one) for one in reports) == 1
+
+
+def test_the_warning_outlasts_the_state_that_caused_it(tmp_path: Path) -> None:
+    video, out = tmp_path / "turn.mp4", tmp_path / "run"
+    encode(video, np.repeat(filmed(0.3)[0].images, 3, axis=0))
+    words = ["run", video, "--out", out, "--preset", "live", "splat.model=none"]
+    subprocess.run([sys.executable, "-m", "pipeline.cli", *words], check=True)
+    for name in ("manifest.json", "report.html"):
+        assert (out / name).read_text(encoding="utf-8").count("turns on the spot") == 1
 
 
 def test_a_turn_that_colmap_follows_is_reported_as_well() -> None:
