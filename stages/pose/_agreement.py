@@ -54,6 +54,9 @@ BENT_SIDE = 1.1e-4
 poses are hardly affected; not as an angle, since a wrong focal length would hide it. Measured,
 relative to the median: rendered rooms 0.1 to 0.3, nine real clips 0.1 to 0.5, with a large moving
 object 0.7 to 4.1 (0.9e-4 to 6e-4 of the side)."""
+LEAST_KEPT = 0.25
+"""Share of the points that the final adjustment must keep. Measured on a sideways walk with 0.09:
+depth 34 % off, and too few points for the other signs."""
 LEAST_MATCHES = 30
 """Minimum number of matches with a known point across a step for it to be checked."""
 CELLS = 4
@@ -106,6 +109,8 @@ class Agreement:
     """Median ratio of the horizontal to the vertical focal length."""
     better_focal_px: float | None = None
     """Focal length that fits the images clearly better than the given one that was kept."""
+    kept_share: float = 1.0
+    """Share of the mapper's points that the final adjustment kept."""
 
     def with_refined(self, refined: PosedFeatures) -> Agreement:
         """Return this result for kept intrinsics, extended by that for refined ones."""
@@ -136,11 +141,17 @@ class Agreement:
         return abs(np.log(self.aspect)) > np.log(SQUARE)
 
     @property
+    def collapsed(self) -> bool:
+        """Whether the final adjustment rejected most points."""
+        return self.kept_share < LEAST_KEPT
+
+    @property
     def doubtful(self) -> bool:
         """Whether the reconstruction disagrees with its images."""
         return (
             self.jumps
             or self.stretched
+            or self.collapsed
             or self.mixed
             or self.bent
             or self.better_focal_px is not None
@@ -178,6 +189,12 @@ class Agreement:
                 f"the given focal length of {self.focal_px:.0f} px does not fit the images: "
                 f"{self.better_focal_px:.0f} px fits better already; leave out "
                 "pose.refine_intrinsics=false, or correct the intrinsics"
+            )
+        if self.collapsed:
+            return (
+                f"only {100 * self.kept_share:.0f} % of the points remain after the final "
+                "adjustment: the camera's motion hardly determines their depth; give intrinsics, "
+                "or move farther and turn the camera while it moves"
             )
         if self.mixed:
             return (

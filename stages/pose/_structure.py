@@ -378,11 +378,14 @@ class StructureFromMotion(ColmapStage[C]):
         self, attempt: Attempt, keyframes: Keyframes, *, refines: bool
     ) -> tuple[pycolmap.Reconstruction, Agreement]:
         """Run the final adjustment of the largest model, and compare it with the images."""
+        mapped = max(attempt.models[0].num_points3D(), 1)
         model = adjust(
             attempt.models[0], keyframes, refine_intrinsics=refines, keep_narrow=attempt.turned
         )
+        kept_share = model.num_points3D() / mapped
         model = keep_one_place(model, keyframes)
         verdict = agreement(posed_features(model), attempt.matched.pairs)
+        verdict = replace(verdict, kept_share=kept_share)
         if refines:
             return model, verdict
         # Keeps the given intrinsics as well, unless the images contradict them.

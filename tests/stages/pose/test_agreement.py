@@ -201,3 +201,17 @@ def test_a_second_model_does_not_hide_its_bend_in_larger_errors(posed: PosedFeat
     assert replace(second, bent_px=0.1).resolves(first)
     assert second.resolves(replace(right, contradicted=0.9))
     assert not replace(right, contradicted=0.9).resolves(first)
+
+
+def test_a_model_that_lost_its_points_is_doubted(posed: PosedFeatures) -> None:
+    collapsed = replace(agreement(posed, []), kept_share=0.09)
+    assert collapsed.doubtful
+    assert collapsed.reason(np.arange(VIEWS)).startswith("only 9 % of the points remain")
+
+
+@pytest.mark.slow
+def test_a_collapsed_model_is_made_again() -> None:
+    """The first one keeps 45 of 496 points, and is 9 % off."""
+    truth = film([Segment("truck-right", 3.5, 0.9)], 1, width=320, height=180, fps=4.0)
+    views, _ = pose(keyframes(np.array(truth.images)), features=400)
+    assert trajectory_error(views.T_world_camera, truth.T_world_camera).percent < 0.2
