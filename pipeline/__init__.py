@@ -5,7 +5,7 @@
     import pipeline
 
     run = pipeline.run("holiday.mp4")            # as `reel3d run` does; returns a `Run`
-        run = pipeline.open("runs/holiday")          # an existing run
+    run = pipeline.open("runs/holiday")          # an existing run
     run.events, run.cameras, run.splats, run.depth(0), run.points, run.view()
 
 Errors are those of `pipeline.errors`. All modules are loaded lazily.

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import cv2
 import numpy as np
 
 from pipeline.contract import Array
@@ -20,6 +21,8 @@ FOCAL_PRIOR = (0.0, 0.5)
 DISTORTION_DEVIATION = 0.03
 """Deviation of the radial coefficient, where the image corner has radius 1 (half diagonal)."""
 STEPS = 12
+DIFFERENCE = 1e-6
+"""Step of the numeric derivatives."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -60,39 +63,41 @@ def fit_rotation_zoom(
     # Parameters: rotation vector, log zoom, log(f / side), radial distortion.
     x = np.zeros(6)
     x[4] = np.log(focal_px / side) if focal_px else FOCAL_PRIOR[0]
-    x[:3] = _rotation_vector(_align_directions(a, b, np.exp(x[4]) * side))
+    x[:3] = cv2.Rodrigues(_align_directions(a, b, np.exp(x[4]) * side))[0].ravel()
     prior_mean = x[4]
     prior_weight = np.array([0, 0, 0, 0, 1e6 if focal_px else FOCAL_PRIOR[1] ** -2, 0])
     prior_weight[5] = DISTORTION_DEVIATION**-2
     target = np.array([0, 0, 0, 0, prior_mean, 0])
 
-    radius2 = np.sum((a / half_diagonal) ** 2, axis=1, keepdims=True)
+    a, b = np.ascontiguousarray(a.T), np.ascontiguousarray(b.T)
+    radius2 = np.sum((a / half_diagonal) ** 2, axis=0)
 
     def moved(x: Array) -> Array:
-        f = np.exp(x[4]) * side
-        za = a * (1 + x[5] * radius2)
-        rays = np.column_stack([za / f, np.ones(len(a))]) @ _rotation(x[:3]).T
-        depth = np.maximum(rays[:, 2:], 1e-3)
-        ideal = rays[:, :2] / depth * f * np.exp(x[3])
+        """Return the predicted points [B, 2, N] for several sets of parameters [B, 6]."""
+        R = np.stack([cv2.Rodrigues(one[:3])[0] for one in x])
+        log_zoom, log_focal, k = x.T[3:, :, None, None]
+        f = np.exp(log_focal) * side
+        rays = R[:, :, :2] @ (a * ((1 + k * radius2) / f)) + R[:, :, 2:]
+        ideal = rays[:, :2] * (f * np.exp(log_zoom) / np.maximum(rays[:, 2:], 1e-3))
         # The inverse of a small radial distortion to first order.
-        return ideal * (1 - x[5] * np.sum((ideal / half_diagonal) ** 2, axis=1, keepdims=True))
+        return ideal * (1 - k * np.sum((ideal / half_diagonal) ** 2, axis=1, keepdims=True))
 
     # Start with the median residual as scale and tighten it, which downweights outliers.
-    scale = max(noise_px, float(np.median(np.linalg.norm(moved(x) - b, axis=1))))
-    steps = np.full(6, 1e-6)
+    scale = max(noise_px, float(np.median(np.linalg.norm(moved(x[None]) - b, axis=1))))
+    offsets = DIFFERENCE * np.eye(7, 6, -1)
     for _ in range(STEPS):
-        now = moved(x)
-        error = b - now
-        weight = 1 / (1 + np.sum(error**2, axis=1) / (2 * scale) ** 2)
-        jacobian = np.stack([(moved(x + h) - now) / 1e-6 for h in np.diag(steps)], axis=-1)
-        weighted = jacobian * weight[:, None, None] / noise_px**2
-        normal = np.einsum("nij,nik->jk", weighted, jacobian) + np.diag(prior_weight + 1e-6)
-        gradient = np.einsum("nij,ni->j", weighted, error) + prior_weight * (target - x)
+        predicted = moved(x + offsets)
+        error = b - predicted[0]
+        weight = 1 / (1 + np.sum(error**2, axis=0) / (2 * scale) ** 2)
+        jacobian = (predicted[1:] - predicted[0]) / DIFFERENCE
+        weighted = jacobian * (weight / noise_px**2)
+        normal = np.einsum("jin,kin->jk", weighted, jacobian) + np.diag(prior_weight + 1e-6)
+        gradient = np.einsum("jin,in->j", weighted, error) + prior_weight * (target - x)
         x = x + np.clip(np.linalg.solve(normal, gradient), -0.3, 0.3)
         scale = max(noise_px, 0.7 * scale)
-    residual = np.linalg.norm(b - moved(x), axis=1)
+    residual = np.linalg.norm(b - moved(x[None])[0], axis=0)
     return RotationZoom(
-        R=_rotation(x[:3]),
+        R=cv2.Rodrigues(x[:3])[0],
         focal_px=float(np.exp(x[4]) * side),
         zoom=float(np.exp(x[3])),
         residual_px=residual,
@@ -111,20 +116,3 @@ def _align_directions(a: Array, b: Array, f: float) -> Array:
         error = np.linalg.norm(v - u @ R.T, axis=1)
         weight = 1 / np.maximum(error, 1 / f)
     return R
-
-
-def _rotation(w: Array) -> Array:
-    """Return the rotation matrix of a rotation vector (Rodrigues' formula)."""
-    angle = np.linalg.norm(w)
-    x, y, z = w
-    cross = np.array([[0, -z, y], [z, 0, -x], [-y, x, 0]])
-    # The series near zero keeps the numeric derivative accurate.
-    first = 1 - angle**2 / 6 if angle < 1e-4 else np.sin(angle) / angle
-    second = 0.5 - angle**2 / 24 if angle < 1e-4 else (1 - np.cos(angle)) / angle**2
-    return np.eye(3) + first * cross + second * cross @ cross
-
-
-def _rotation_vector(R: Array) -> Array:
-    angle = np.arccos(np.clip((np.trace(R) - 1) / 2, -1, 1))
-    axis = np.array([R[2, 1] - R[1, 2], R[0, 2] - R[2, 0], R[1, 0] - R[0, 1]]) / 2
-    return axis * (angle / np.sin(angle) if 1e-6 < angle < np.pi - 1e-3 else 1)
