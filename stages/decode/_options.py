@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Literal, Self
+from contextlib import suppress
+from typing import Any, Literal, Self
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_validator, model_validator
 
 from pipeline.contract import Options
 from pipeline.errors import SourceError
@@ -22,6 +23,8 @@ __all__ = [
 SMALLEST_SIDE_PX = 16
 """Shortest side of a usable picture, px (DIS optical flow requires 16 px)."""
 PIXELS_8K = 8192 * 4320
+WIDEST = 4
+"""Largest ratio of the sides that a picture can be given."""
 
 
 class DecodeOptions(Options):
@@ -66,6 +69,26 @@ class PackedOptions(DecodeOptions):
         "view has its full size (not squeezed to a half)",
     )
     flat: bool = Field(False, description="take a film as ordinary that looks like a 360° one")
+    aspect: float | None = Field(
+        None,
+        description="true width / height of the upright picture, such as 16/9, for a video that "
+        "looks squeezed; unset: as the video says",
+    )
+
+    @field_validator("aspect", mode="before")
+    @classmethod
+    def _ratio(cls, value: Any) -> float | None:
+        if value is None:
+            return None
+        width, slash, height = str(value).partition("/")
+        with suppress(ValueError, ZeroDivisionError):
+            ratio = float(width) / float(height if slash else 1)
+            if 1 / WIDEST <= ratio <= WIDEST:
+                return ratio
+        # YAML reads 16:9 as minutes and seconds.
+        raise ValueError(
+            f"from 1/{WIDEST} to {WIDEST}, such as 1.78 or 16/9 (with a slash, not a colon)"
+        )
 
 
 class VideoOptions(PackedOptions):

@@ -23,7 +23,7 @@ from stages.decode._camera.live_reader import LiveReader
 from stages.decode._camera.played_file import PlayedFileReader
 from stages.decode._camera.reader import CameraReader
 from stages.decode._error_text import named
-from stages.decode._options import CameraOptions
+from stages.decode._options import CameraOptions, PackedOptions
 
 __all__ = ["Config", "Model"]
 
@@ -85,10 +85,7 @@ class Model(Stage[Config]):
         options = self.config
         film = pyav.Model(
             pyav.Config(
-                max_side=options.max_side,
-                max_pixels=options.max_pixels,
-                stereo=options.stereo,
-                flat=options.flat,
+                **options.model_dump(include=set(PackedOptions.model_fields)),
                 max_duration_s=LONGEST_S,
             )
         )

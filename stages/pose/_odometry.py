@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from importlib import import_module
 from itertools import islice
@@ -42,6 +42,9 @@ EXACT = 1.5
 EARLIEST = 12
 """Number of keyframes from which a place that is to double is passed on. Before, its poses still
 change a lot."""
+EXAMINED = 17
+"""Number of images from which the shape of the pixels is examined, again whenever it has doubled.
+Earlier keyframes take the most time already."""
 MOST_MAPPED = 160
 """Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
 
@@ -88,7 +91,9 @@ class Odometry(StructureFromMotion[C]):
         """Source indices of the keyframes of the place that was passed on last."""
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
-        self._warned_of_turn = False
+        self._warned_of: set[str] = set()
+        self._examined = 0
+        """Number of images of the place when the shape of its pixels was last examined."""
         self._undistorted = UndistortedKeyframes()
         if self.config.growth < EXACT:
             # It takes 0.4 s, which would delay the first loop.
@@ -186,10 +191,11 @@ class Odometry(StructureFromMotion[C]):
                 return ""
         return why_no_motion(keyframes)
 
-    def _warn_of_turn(self, views: Views, keyframes: Keyframes) -> bool:
+    def _check(self, topic: str, warning: Callable[[], str]) -> bool:
         """Warn once, and not with each state of the place."""
-        self._warned_of_turn = self._warned_of_turn or super()._warn_of_turn(views, keyframes)
-        return self._warned_of_turn
+        if topic not in self._warned_of and super()._check(topic, warning):
+            self._warned_of.add(topic)
+        return topic in self._warned_of
 
     def _maps_again(self, count: int) -> bool:
         """Return whether so many keyframes of grown places may be matched and mapped again."""
@@ -214,7 +220,10 @@ class Odometry(StructureFromMotion[C]):
         views = views_from(
             model, keyframes, scale="arbitrary", normalize=False, undistorted=self._undistorted
         )
-        self._warn_of_turn(views, keyframes)
+        count = len(views.index)
+        due = count >= max(EXAMINED, 2 * self._examined)
+        self._examined = count if due else min(count, self._examined)
+        self._warn_of_camera(model, views, keyframes, pixels=due)
         return replace(views, growing=True, incremental=True)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
@@ -230,5 +239,5 @@ class Odometry(StructureFromMotion[C]):
         self.measure("registered_share", len(views.index) / count)
         self._name_left_out(keyframes, np.isin(keyframes.index, views.index), np.zeros(count, bool))
         self._measure(model, views)
-        self._warn_of_turn(views, keyframes)
+        self._warn_of_camera(model, views, keyframes)
         return replace(views, incremental=True)

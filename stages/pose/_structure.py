@@ -51,6 +51,7 @@ from stages.pose._matching import Pair, choose_pairs, verify
 from stages.pose._open_loops import close_open_loops
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import compile_kernels
+from stages.pose._pixel_aspect import aspect_warning
 from stages.pose._places import join_places, reconstruct_places, select
 from stages.pose._same_place import keep_one_place, show_one_place
 from stages.pose._turn_warning import turn_warning
@@ -244,7 +245,7 @@ class StructureFromMotion(ColmapStage[C]):
         if verdict.doubtful:
             self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
-        self._warn_of_turn(views, place.keyframes)
+        self._warn_of_camera(place.model, views, place.keyframes)
         self._measure(place.model, views)
         self.measure("unexplained_by_turn_share", place.matched.evidence.unexplained)
         self.measure("contradicted_matches_share", verdict.contradicted)
@@ -253,10 +254,24 @@ class StructureFromMotion(ColmapStage[C]):
         self.measure("median_residual_px", verdict.error_px)
         return views
 
-    def _warn_of_turn(self, views: Views, keyframes: Keyframes) -> bool:
-        """Report a turn on the spot in a video; return whether there is one."""
-        text = "" if keyframes.names else turn_warning(views)
-        if text:
+    def _warn_of_camera(
+        self,
+        model: pycolmap.Reconstruction,
+        views: Views,
+        keyframes: Keyframes,
+        *,
+        pixels: bool = True,
+    ) -> None:
+        """Report a turn on the spot in a video, and `pixels` that are not square."""
+        if keyframes.names:
+            return
+        self._check("turn", partial(turn_warning, views))
+        if pixels and keyframes.intrinsics is None:
+            self._check("pixels", partial(aspect_warning, model))
+
+    def _check(self, topic: str, warning: Callable[[], str]) -> bool:
+        """Give the warning on a topic, unless it is empty; return whether it was given."""
+        if text := warning():
             self.warn(text, lasting=True)
         return bool(text)
 

@@ -47,7 +47,7 @@ class Converter:
             source: Source of the pictures.
             first: First picture of the stream.
             container: Format that the container states.
-            options: Size of the images, and layout of stereo pairs.
+            options: Size and shape of the images, and layout of stereo pairs.
             warn: Callback that reports each kind of change to the pictures once.
 
         Raises:
@@ -57,13 +57,13 @@ class Converter:
         refuse_spherical(source, first.frame, options)
         self._source = source
         self._container = container.where_silent(first)
-        self._stereo = options.stereo
+        self._stereo, self._given_shape = options.stereo, options.aspect
         self._warn = warn
         self._reported: set[str] = set()
         self._conversions: dict[PictureFormat, Conversion] = {}
         self.coded = PictureFormat.of(first, self._container)
         """Format of the first picture."""
-        self.packing, self._aspect = self._packing(self.coded)
+        self.packing, self._aspect = self._layout(self.coded)
         """Stereo packing of the first picture, and the pixel aspect ratio of its main view."""
         _, _, width, height = _views(self.coded, self.packing)[0]
         self._shape = self.coded.orientation.turned(*squared(width, height, self._aspect))
@@ -113,7 +113,7 @@ class Converter:
         if coded not in self._conversions:
             if len(self._conversions) == MOST_FORMATS:
                 self._conversions.clear()
-            packing, aspect = self._packing(coded)
+            packing, aspect = self._layout(coded)
             views = _views(coded, packing)
             size = squared(views[0].width, views[0].height, aspect)
             placement = self._canvas.place(coded.orientation.turned(*size))
@@ -123,6 +123,16 @@ class Converter:
                 coded, views, placement, paired=self.packing.layout != "none"
             )
         return self._conversions[coded]
+
+    def _layout(self, coded: PictureFormat) -> tuple[Packing, Fraction]:
+        """Return `_packing`, with the pixel aspect ratio that `decode.aspect` implies if set."""
+        packing, aspect = self._packing(coded)
+        if self._given_shape is not None:
+            view = _views(coded, packing)[0]
+            shape = Fraction(self._given_shape).limit_denominator(1000)
+            width, height = coded.orientation.turned(shape.numerator, shape.denominator)
+            aspect = Fraction(width * view.height, height * view.width)
+        return packing, aspect
 
     def _packing(self, coded: PictureFormat) -> tuple[Packing, Fraction]:
         """Return the stereo packing of a picture, and the pixel aspect ratio of its main view."""

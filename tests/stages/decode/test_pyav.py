@@ -11,6 +11,7 @@ import pytest
 
 from stages.decode._file.packet_index import PacketIndex
 from stages.decode._file.timestamps import rising, to_ns
+from stages.decode._options import VideoOptions
 from tests.support.media import Reported, full_decode, number_of, numbered, read, write_video
 
 COUNT = 60
@@ -175,6 +176,32 @@ def test_wide_pixels_become_square_and_large_pictures_small(tmp_path: Path) -> N
     assert image.shape == (45, 100, 3)
     assert number_of(image) == 77
     reader.close()
+
+
+@pytest.mark.parametrize("model", ["pyav", "camera"])
+@pytest.mark.parametrize(
+    ("stated", "aspect", "shape"),
+    [
+        ({}, "20/8", (96, 240)),
+        ({"aspect": Fraction(3, 2)}, 4 / 3, (120, 160)),
+        ({"rotation_deg": 90}, "2/5", (240, 96)),
+    ],
+)
+def test_a_given_shape_is_that_of_the_upright_picture(
+    tmp_path: Path, model: str, stated: dict, aspect: str | float, shape: tuple[int, int]
+) -> None:
+    path = write_video(tmp_path / "squeezed.mp4", [numbered(77)] * 2, **stated)
+    reader = read(path, model, aspect=aspect)
+    image = next(iter(reader.scan())).rgb()
+    reader.close()
+    assert image.shape[:2] == shape
+    assert number_of(np.rot90(image, -stated.get("rotation_deg", 0) // 90)) == 77
+
+
+@pytest.mark.parametrize("aspect", [16 * 60 + 9, 0, "1/0", "16/", "nan", True, [16, 9]])
+def test_an_impossible_shape_is_refused(aspect: object) -> None:
+    with pytest.raises(ValueError, match="with a slash"):
+        VideoOptions.model_validate({"aspect": aspect})
 
 
 def test_odd_sizes_are_kept(tmp_path: Path) -> None:
