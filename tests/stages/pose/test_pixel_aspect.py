@@ -1,16 +1,15 @@
 """Pixels that are not square are reported, also while a place grows; other faults are not."""
 
-from dataclasses import replace
-
 import cv2
 import numpy as np
 import pytest
 
 from pipeline.contract import Context, Keyframes, Warn
 from stages.pose import odometry
-from tests.stages.pose.test_loops import as_a_file, stretched, until
+from tests.stages.pose.test_loops import as_a_file, stretched, until, walked
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import loop
+from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
 
 VIEWS = 18
 
@@ -36,6 +35,7 @@ def test_a_squeezed_camera_is_reported_once_while_it_runs(film: Keyframes) -> No
         assert warning.text.endswith("decode.aspect=16/9")
 
 
+@pytest.mark.slow
 def test_a_widened_file_is_reported(film: Keyframes) -> None:
     four_to_three = keyframes_with(film.images[:, :, 40:280].copy())
     (warning,) = reported(as_a_file(stretched(four_to_three, 320))[1])
@@ -43,11 +43,15 @@ def test_a_widened_file_is_reported(film: Keyframes) -> None:
 
 
 @pytest.mark.slow
-def test_digital_stabilization_is_not_taken_for_it(film: Keyframes) -> None:
-    images = [
+def test_cropping_and_digital_stabilization_are_not_taken_for_it() -> None:
+    """With either, two focal lengths that differ by a fifth fit better than one."""
+    stations = (1.0, 0, 60), (2.6, 0.1, 55), (4.6, 0, 90)
+    shown, _ = walked(rooms_in_a_row((11, 12), 320), stations, lambda last: [*range(0, last, 9)])
+    stabilized = [
         cv2.getRectSubPix(
             image, (296, 160), (159.5 + 9 * np.sin(0.9 * n), 89.5 + 8 * np.sin(0.6 * n + 1))
         )
-        for n, image in enumerate(film.images)
+        for n, image in enumerate(shown.images)
     ]
-    assert not reported(as_a_file(replace(film, images=np.stack(images)))[1])
+    for images in shown.images[:, 36:], stabilized:
+        assert not reported(as_a_file(keyframes_with(np.array(images)))[1])
