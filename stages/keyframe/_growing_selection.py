@@ -1,9 +1,7 @@
 """Keyframes that are passed on while the stream runs: what was passed on once stays.
 
 Where the camera has been before, a stream for hours adds nothing: once there are many keyframes,
-frames that look like an earlier one are left out. Views are compared as small blurred images
-(Klein and Murray, "Improving the Agility of Keyframe-Based SLAM", ECCV 2008). What is left out must
-look more like an earlier keyframe than the keyframes beside that one do.
+frames that look like an earlier one are left out.
 """
 
 from __future__ import annotations
@@ -11,12 +9,12 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any
 
-import cv2
 import numpy as np
 
 from pipeline.contract import Array
 from pipeline.shared_memory import GrowingStack
 from stages._formats.packed_masks import unpacked
+from stages.keyframe._appearance import Appearance, is_familiar
 from stages.keyframe._candidate import CandidateFrame, thinned
 
 __all__ = ["GrowingSelection"]
@@ -27,8 +25,6 @@ MANY = 0.5
 """Share of the largest number from which familiar frames are left out."""
 CLOSING = 4
 """Number of familiar frames that are kept after as many new ones: they close the loop."""
-BESIDE = 4
-"""Number of keyframes on each side that are neighbors."""
 TRACKED = 6
 """Number of newest keyframes that are not thinned with the older: the next are matched to them."""
 MOST_LEFT = 0.85
@@ -41,10 +37,6 @@ common, as with photographs. A frame that could not be tracked counts as that fa
 SLOW_S, MOST_SPARSE = 1.5, 1.35
 """Time for a state of the place above which its keyframes are farther apart, and the largest
 factor: with a third more everywhere, the final F-score of an arc is .84 instead of .87."""
-ALIKE = 0.85
-"""Minimum correlation of two views of one position."""
-SMALL = (64, 36)
-"""Size of the compared images, px."""
 
 
 class GrowingSelection:
@@ -68,7 +60,7 @@ class GrowingSelection:
         """Whether the oldest ones were dropped."""
         self._last: CandidateFrame | None = None
         """Frame from which the distance to the next keyframe is measured."""
-        self._views: list[Array] = []
+        self._views: list[Appearance] = []
         self._new = self._closing = 0
         """Number of frames in a row that are new, and of familiar ones that may still be kept."""
         self._images, self._masks = GrowingStack(), GrowingStack()
@@ -96,7 +88,7 @@ class GrowingSelection:
             ):
                 continue
             last = frame
-            view = _small(frame.image)
+            view = Appearance(frame.image)
             if len(self.frames) >= MANY * most and not self._adds_something(view):
                 continue
             self.frames.append(frame)
@@ -149,7 +141,7 @@ class GrowingSelection:
     def restore(self, state: dict[str, Any], frames: list[CandidateFrame]) -> None:
         """Continue from a snapshot."""
         self.frames = [frames[n] for n in state["frames"]]
-        self._views = [_small(frame.image) for frame in self.frames]
+        self._views = [Appearance(frame.image) for frame in self.frames]
         self._last = None if state["last"] is None else frames[state["last"]]
         self._step, self.thinned, self.dropped = state["step"], state["thinned"], state["dropped"]
         self._passed_on, self._changed = state["updated"]
@@ -166,27 +158,15 @@ class GrowingSelection:
             steps = 0.5
         return frame.way - last.way >= 0.999 * steps * self._step
 
-    def _adds_something(self, view: Array) -> bool:
+    def _adds_something(self, view: Appearance) -> bool:
         """Return whether a view is new, or among the first familiar ones, which close a loop."""
-        if self._familiar(view):
+        if is_familiar(view, self._views):
             self._new, self._closing = 0, self._closing - 1
             return self._closing >= 0
         self._new += 1
         if self._new >= CLOSING:
             self._closing = CLOSING
         return True
-
-    def _familiar(self, view: Array) -> bool:
-        """Return whether a view looks more like an earlier keyframe than its neighbors do."""
-        count = len(self._views)
-        alike = np.array([float(np.vdot(view, other)) for other in self._views])
-        for k in np.argsort(-alike)[:BESIDE].tolist():
-            if k >= count - BESIDE or alike[k] < ALIKE:
-                continue
-            beside = [n for n in (k - 1, k + 1) if 0 <= n < count]
-            if alike[k] >= max(float(np.vdot(self._views[k], self._views[n])) for n in beside):
-                return True
-        return False
 
     def _thin(self) -> None:
         """Double the distance between keyframes; the newest stays."""
@@ -218,11 +198,3 @@ class GrowingSelection:
         views = dict(zip(self.frames, self._views, strict=True))
         self.frames, self._views = frames, [views[frame] for frame in frames]
         self._passed_on = 0
-
-
-def _small(image: Array) -> Array:
-    """Return a small, blurred image with mean 0 and norm 1, float32 [36, 64]."""
-    gray = cv2.cvtColor(cv2.resize(image, SMALL, interpolation=cv2.INTER_AREA), cv2.COLOR_RGB2GRAY)
-    view = cv2.GaussianBlur(gray.astype(np.float32), (0, 0), 1.0)
-    view -= view.mean()
-    return view / max(float(np.linalg.norm(view)), 1e-6)

@@ -108,7 +108,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 4
+    version = 5
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""

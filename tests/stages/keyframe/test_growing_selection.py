@@ -84,6 +84,20 @@ def test_what_was_seen_before_adds_nothing() -> None:
     assert len(selection.frames) == counts[-1] + 8
 
 
+@pytest.mark.parametrize(("room", "added"), [(0, range(9)), (1, [20])])
+def test_a_room_of_the_same_shape_is_new(room: int, added: list[int]) -> None:
+    """Only a fine texture tells the rooms apart."""
+    selection, there = selected(), np.arange(0, 2, 0.1)
+    for turn, seed in enumerate((0, room)):
+        texture = np.random.default_rng(seed).normal(0, 20, (SIZE[0], 3 * SIZE[1], 1))
+        frames = walk(there, 100 * turn, turn)
+        for x, frame in zip(there, frames, strict=True):
+            part = texture[:, round(x * SIZE[1]) :][:, : SIZE[1]]
+            frame.image = np.clip(frame.image + part, 0, 255).astype(np.uint8)
+        selection.take(frames, most=40)
+    assert len(selection.frames) - 20 in added
+
+
 def test_more_than_fit_are_farther_apart() -> None:
     selection = selected()
     selection.take(walk(np.arange(0, 8, 0.1)), most=25)

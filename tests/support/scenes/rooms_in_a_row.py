@@ -3,7 +3,8 @@
 The rooms lie along x from x = 0, each furnished along its two long sides; y = 0 is the floor.
 """
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 from scipy.interpolate import PchipInterpolator
@@ -32,14 +33,26 @@ AGAIN = ((1.0, 0.0, 420), (2.6, 0.1, 415), (3.2, 0.1, 425), (5.4, 0.0, 450))
 
 def rooms_in_a_row(seeds: Sequence[int], width: int = 640) -> Scene:
     """Return a room for each seed, painted for pictures of a width."""
-    length, side, high = LENGTH_M * len(seeds), ROOM_M[2] / 2, ROOM_M[1] / 2
-    last = len(seeds) - 1
-    rooms = [_room(seed, width, first=n == 0, last=n == last) for n, seed in enumerate(seeds)]
-    # Nothing of the shell is seen: it lies behind the boxes of the rooms.
+    return next(stretches(seeds, len(seeds), width))
+
+
+def stretches(seeds: Sequence[int], count: int, width: int = 640) -> Iterator[Scene]:
+    """Yield `count` rooms of a row from the first one on, from the second one on, and so on."""
+    rooms: deque[Scene] = deque(maxlen=count)
+    for n, seed in enumerate(seeds):
+        rooms.append(_room(seed, width, first=n == 0, last=n == len(seeds) - 1))
+        if len(rooms) == count:
+            yield _joined(rooms, (n + 1 - count) * LENGTH_M)
+
+
+def _joined(rooms: Sequence[Scene], start_m: float) -> Scene:
+    """Return rooms one behind the other, from x = `start_m` on."""
+    length, side, high = LENGTH_M * len(rooms), ROOM_M[2] / 2, ROOM_M[1] / 2
+    # The shell lies behind the boxes of the rooms: it is seen only through the last doorway.
     shell = clad(rooms[0].atlas, 0, (length / 2 + 0.2, high + 0.2, side + 0.2), ROOM)
-    scene = shell.placed(_at(length / 2, -high))
+    scene = shell.placed(_at(start_m + length / 2, -high))
     for n, room in enumerate(rooms):
-        scene = scene.with_body(room, _at(n * LENGTH_M))
+        scene = scene.with_body(room, _at(start_m + n * LENGTH_M))
     return scene
 
 

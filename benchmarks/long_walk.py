@@ -1,0 +1,152 @@
+"""A walk through many rooms that never returns: a film too long for structure from motion.
+
+    python -m benchmarks.long_walk [run | watch] [--seconds N] [-- OPTION ...]
+
+Runs `reel3d run FILM pose.model=odometry`, or `reel3d watch FILM --as-live`, on a walk through 60
+rendered rooms (640x360, 10 fps, 276 m in as many seconds; rendered once, in ten minutes). Prints
+the CPU time of each process and its peak memory in each fifth of the run. Then for each place:
+which part of the film it shows, the trajectory error as a percentage of its path (bar: .15), and
+the F-score at 5 cm of each of its rooms, aligned by the cameras around that room.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from benchmarks.live_films import FOLDER, Filmed, surface
+from benchmarks.live_run import CLOUD, TRAJECTORY, Processes, Usage
+from benchmarks.live_score import FEWEST, WITHIN_M, Trajectory
+from pipeline.contract import Array
+from stages._formats.ply_reader import read_ply
+from stages._geometry.transforms import align_cameras
+from tests.support.paths import ROOT
+from tests.support.scenes import cloud_score, encode
+from tests.support.scenes.rooms_in_a_row import LENGTH_M, stretches, walk
+from tests.support.scenes.shading import shade
+from tests.support.scenes.staged import Staged
+
+ROOMS, FPS = 60, 10
+RENDERED = 5
+"""Rooms that exist at once: that of the camera and those ahead."""
+
+
+def long_walk(folder: Path) -> Filmed:
+    """Return the film, after making it if it is not in the folder."""
+    video, truth = folder / "long-walk.mp4", folder / "long-walk.npz"
+    parts: list[tuple[Array, ...]] = []
+
+    def images() -> Iterator[Array]:
+        for room in _rooms():
+            parts.append((room.pts_ns / 1e9, room.T_world_camera, *surface(room, columns=160)))
+            for i in range(len(room)):
+                yield shade(room.scene.solids, room.scene.atlas, room.camera(i))
+
+    if not truth.exists():
+        encode(video, images(), fps=FPS, bframes=0)
+        np.savez(truth, *map(np.concatenate, zip(*parts, strict=True)))
+    names = "pts_s", "T_world_camera", "surface", "first_s", "twice_s"
+    with np.load(truth) as arrays:
+        return Filmed(name=video.stem, path=video, **dict(zip(names, arrays.values(), strict=True)))
+
+
+def _rooms() -> Iterator[Staged]:
+    """Yield the film of each room, in which the camera looks to the left or to the right."""
+    stations = [(0.5, 0.0, 90.0)]
+    for n, side in enumerate(np.random.default_rng(0).choice([-1, 1], ROOMS).tolist()):
+        stations += [((n + 0.5) * LENGTH_M, 0.1 * side, 90 - 35 * side)]
+        stations += [((n + 1) * LENGTH_M, 0.0, 90)]
+    path = walk(stations, 0)
+    frames = np.arange(0, len(path.pts_ns), 30 // FPS)
+    room = path.T_world_camera[frames, 0, 3] // LENGTH_M
+    for n, scene in enumerate(stretches(range(100, 100 + ROOMS + RENDERED - 1), RENDERED)):
+        rows = frames[room == n]
+        part = replace(
+            path,
+            pts_ns=path.pts_ns[rows],
+            T_world_camera=path.T_world_camera[rows],
+            focal_px=path.focal_px[rows],
+        )
+        yield Staged(path=part, scene=scene)
+
+
+def f_scores(place: Path, film: Filmed) -> list[float]:
+    """Return the F-score of each room that the camera of a place has crossed."""
+    cameras, cloud = Trajectory(place / TRAJECTORY, film), read_ply(place / CLOUD).xyz
+    at = cameras.true[:, 0, 3] / LENGTH_M
+    scores = []
+    for n in range(int(at.min()) + 1, int(at.max())):
+        near = np.argsort(np.abs(at - n - 0.25))[
+            : max(FEWEST, np.sum(np.abs(at - n - 0.25) < 0.75))
+        ]
+        scale, R, t = align_cameras(cameras.T[near], cameras.true[near])
+        found, true = (
+            xyz[xyz[:, 0] // LENGTH_M == n] for xyz in (scale * cloud @ R.T + t, film.surface)
+        )
+        scores.append(cloud_score(found, true, WITHIN_M).f if len(found) else 0.0)
+    return scores
+
+
+def print_places(out: Path, film: Filmed) -> None:
+    """Print a row for each place of a run folder."""
+    print("| place | from, to s | views | error % | F-score of a room: median, least |")
+    print("|---|---|---|---|---|")
+    for place in [out, *sorted(out.glob("places/*"))]:
+        if (place / CLOUD).exists() and not place.is_symlink():
+            cameras, scores = (
+                Trajectory(place / TRAJECTORY, film),
+                f_scores(place, film) or [np.nan],
+            )
+            print(
+                f"| {place.relative_to(out)} | {cameras.pts_s[0]:.0f}, {cameras.pts_s[-1]:.0f} | "
+                f"{len(cameras)} | {cameras.error_percent:.3f} | "
+                f"{np.median(scores):.2f}, {min(scores):.2f} |"
+            )
+
+
+def print_usage(words: list[str]) -> None:
+    """Run `reel3d`, and print a row for each of its processes."""
+    began = time.monotonic()
+    usage: list[Usage] = []
+    command = [sys.executable, "-m", "pipeline.cli", *words]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL, text=True) as running:
+        processes = Processes(running)
+        while running.poll() is None:
+            usage.append(processes.usage(time.monotonic() - began))
+            time.sleep(0.5)
+    print(f"exit code {running.returncode} after {usage[-1].at_s:.0f} s")
+    print("| process | CPU s | most MB in each fifth |\n|---|---|---|")
+    for name, cpu_s in usage[-1].cpu_s.items():
+        fifths = np.array_split([one.memory_mb.get(name, 0.0) for one in usage], 5)
+        print(f"| {name} | {cpu_s:.0f} | {', '.join(f'{part.max():.0f}' for part in fifths)} |")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("what", nargs="?", choices=("run", "watch"), default="run")
+    parser.add_argument("--seconds", type=float, default=275, help="part of the film")
+    parser.add_argument("--folder", type=Path, default=FOLDER)
+    given = sys.argv[1:]
+    end = given.index("--") if "--" in given else len(given)
+    options = parser.parse_args(given[:end])
+    options.folder.mkdir(parents=True, exist_ok=True)
+    film, out = long_walk(options.folder), options.folder / "runs" / f"long-walk-{options.what}"
+    shutil.rmtree(out, ignore_errors=True)
+    words = {
+        "run": ["pose.model=odometry", f"decode.end_s={options.seconds:g}"],
+        "watch": ["--as-live", "--for", f"{options.seconds:g}"],
+    }[options.what]
+    print_usage([options.what, str(film.path), "--out", str(out), *words, *given[end + 1 :]])
+    print_places(out, film)
+
+
+if __name__ == "__main__":
+    main()
