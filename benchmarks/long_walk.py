@@ -99,8 +99,8 @@ def print_places(out: Path, film: Filmed) -> None:
     """Print a row for each place of a run folder."""
     print("| place | from, to s | views | error % | F-score of a room: median, least |")
     print("|---|---|---|---|---|")
-    for place in [out, *sorted(out.glob("places/*"))]:
-        if (place / CLOUD).exists() and not place.is_symlink():
+    for place in [out, out / "joined", *sorted(out.glob("places/*"))]:
+        if (place / CLOUD).exists() and not (place / CLOUD).is_symlink():
             cameras, scores = (
                 Trajectory(place / TRAJECTORY, film),
                 f_scores(place, film) or [np.nan],

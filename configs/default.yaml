@@ -19,7 +19,7 @@ export:
   events: {}
   storyboard: {}
   embeddings: {}
-  earlier_places: none  # for cameras; it must precede the files of the place
+  earlier_places: {}  # only while a place grows; it must precede the files of the place
   trajectory: {}
   points: {}
   mesh: {}

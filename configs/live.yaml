@@ -14,6 +14,6 @@ pose: {model: odometry, growth: 1, refine: true}
 splat: {model: cpu, steps: 600, seconds: 60}
 export:
   preview: {}
-  earlier_places: {}
+  earlier_places: {keep: 7}
   flow_video: none
   splat_video: none

@@ -159,6 +159,8 @@ def wire(choices: tuple[Choice, ...]) -> Chain:
         if FOLLOWS.get(choice.step, choice.step) not in steps:
             continue
         model = find(choice.step, choice.model)
+        if model.archives and not any(link.stage.grows for link in links):
+            continue
         link = Link(choice, model, ports(model))
         available = made | ({RunSummary} if choice.step == REPORT else set[type]())
         lacking = [t for t in link.ports.required.values() if t not in available]

@@ -38,6 +38,7 @@ LONGEST_FIRST = (
     "stages/decode/test_camera.py",
     "stages/segment/test_moving.py",
     "stages/pose/test_odometry.py",
+    "pipeline/test_long_film.py",
     "stages/pose/test_agreement.py",
     "stages/pose/test_loops.py",
     "stages/pose/test_places.py",

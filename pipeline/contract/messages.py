@@ -416,6 +416,8 @@ class Keyframes(SensorData):
     """Labels of what was detected, such as `chair`."""
     growing: bool = False
     """Whether the stream goes on: a later message holds these keyframes and new ones."""
+    full: bool = False
+    """Whether there is no room for more: later messages may lack the older ones."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False)
@@ -463,6 +465,13 @@ class Views(StereoPair):
     """Whether the poses continue those of the message before: world coordinates agree while the
     first view is the same, and stages may keep what they computed for a view as long as its pose
     holds. If false, everything is computed again, in full quality."""
+    archived: bool = False
+    """Whether later states of the growing place may lack these views: this one is their result."""
+
+    @property
+    def provisional(self) -> bool:
+        """Whether work on these views may be put off until a later state."""
+        return self.growing and not self.archived
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False)

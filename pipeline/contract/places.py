@@ -17,6 +17,7 @@ from pipeline.contract.messages import DepthMaps, Message, Points, Splats, Views
 from pipeline.contract.stage import Context
 
 __all__ = [
+    "DROPPED",
     "EARLIER",
     "MOST_PLACES",
     "PLACES",
@@ -39,6 +40,9 @@ PLACES = "places"
 
 EARLIER = "earlier-"
 """Beginning of the name of a folder in it that holds a place which a camera has left."""
+
+DROPPED = "dropped_keyframes_count"
+"""Metric of the step `keyframe`: number of old keyframes that its last message no longer holds."""
 
 BEGINNING = 8
 """Number of first keyframes of a place of which thinning leaves at least one."""
@@ -90,7 +94,9 @@ def keeps_beginning(before: Iterable[int], now: Iterable[int]) -> bool:
 
 def earlier_places(folder: Path) -> list[Path]:
     """Return the folders of the places that the camera of a run has left."""
-    return sorted((folder / PLACES).glob(f"{EARLIER}[1-9]"))
+    found = (folder / PLACES).glob(f"{EARLIER}*")
+    numbered = (path for path in found if path.name.removeprefix(EARLIER).isdecimal())
+    return sorted(numbered, key=lambda path: int(path.name.removeprefix(EARLIER)))
 
 
 def context_of_place(context: Context, number: int, arguments: Mapping[str, Any]) -> Context:

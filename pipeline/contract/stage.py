@@ -135,6 +135,8 @@ class Stage(Generic[C]):
     """Whether a decoder reads its source as it comes, such as a camera: once, and until stopped."""
     grows: ClassVar[bool] = False
     """Whether it takes a place that still grows; the stages before then pass on what they have."""
+    archives: ClassVar[bool] = False
+    """Whether it keeps earlier states of a growing place; it is left out where none grows."""
 
     def __init__(self, config: C) -> None:
         self.config = config

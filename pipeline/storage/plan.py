@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
+from pipeline.contract import Keyframes
+from pipeline.contract.places import DROPPED
 from pipeline.renamed import current_name
 from pipeline.storage.run_folder import Entry, RunFolder
 from pipeline.telemetry import Meter
@@ -89,6 +91,8 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         learned = [identity_of(weights) for weights in link.stage(link.choice.options).weights]
         if learned:
             identity.append(learned)
+        if Keyframes in link.ports.makes and any(other.stage.grows for other in chain.links):
+            identity.append("grows")
         key = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
         planned_stages.append(PlannedStage(link, key, feeders=feeders))
         by_name[link.name] = planned_stages[-1]
@@ -101,6 +105,7 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         folder.forget(name)
         if current in by_name:
             by_name[current].outdated = True
+    _forget_last_stretch(planned_stages, folder)
     needed: set[type] = set()
     for planned in reversed(planned_stages):
         planned.entry = folder.done(planned.name, planned.key)
@@ -117,3 +122,18 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         if planned.entry is not None and planned.action != "run":
             planned.meter, planned.state = planned.entry.meter, planned.entry.state
     return planned_stages
+
+
+def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
+    """Remove the reconstruction of a long way if its earlier stretches must be made again.
+
+    Saved messages hold only the last stretch.
+    """
+    if not any(entry.meter.metrics.get(DROPPED) for entry in folder.entries.values()):
+        return
+    if all(folder.done(p.name, p.key) for p in planned_stages if p.link.stage.archives):
+        return
+    for planned in planned_stages:
+        if planned.link.part > 0 or Keyframes in planned.link.ports.makes:
+            planned.outdated |= planned.name in folder.entries
+            folder.forget(planned.name)

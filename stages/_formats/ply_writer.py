@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+import shutil
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Any
 
 import numpy as np
@@ -12,7 +14,7 @@ import numpy.typing as npt
 
 from stages._formats.finite_rows import finite_rows
 
-__all__ = ["write_ply"]
+__all__ = ["write_ply", "write_ply_parts"]
 
 # With a field for each property, filling a table takes three times as long.
 VERTEX = np.dtype([("x y z", "<f4", 3), ("nx ny nz", "<f4", 3), ("red green blue", "u1", 3)])
@@ -37,7 +39,39 @@ def write_ply(
     finite becomes (0, 0, 0), which readers take for none.
     """
     kept, whole = finite_rows(xyz, triangles)
-    extra = extra or {}
+    table = _vertices(xyz, normals, rgb, extra or {}, kept)
+    faces = None
+    if triangles is not None:
+        faces = np.empty(len(whole), dtype=FACE)
+        faces["count"] = 3
+        _fill(faces["vertices"], whole)
+    with path.open("wb") as file:
+        file.write(_header(table.dtype, len(table), faces, comments))
+        # `tofile` does not say that the disk is full, `write` does.
+        file.write(table.view(np.uint8).data)
+        if faces is not None:
+            file.write(faces.view(np.uint8).data)
+    return len(kept) - len(table)
+
+
+def write_ply_parts(path: Path, parts: Iterable[Sequence[npt.NDArray[Any]]]) -> None:
+    """Write a cloud as `write_ply` does, from parts: positions, normals and colors [N, 3]."""
+    with TemporaryFile(dir=path.parent) as body, path.open("wb") as file:
+        for xyz, normals, rgb in parts:
+            body.write(_vertices(xyz, normals, rgb, {}, finite_rows(xyz)[0]).view(np.uint8).data)
+        file.write(_header(VERTEX, body.tell() // VERTEX.itemsize, None, ()))
+        body.seek(0)
+        shutil.copyfileobj(body, file)
+
+
+def _vertices(
+    xyz: npt.NDArray[Any],
+    normals: npt.NDArray[Any],
+    rgb: npt.NDArray[Any],
+    extra: Mapping[str, npt.NDArray[Any]],
+    kept: npt.NDArray[np.bool_],
+) -> npt.NDArray[Any]:
+    """Return the table of the vertices that are kept."""
     more = [(name, column.dtype.newbyteorder("<")) for name, column in extra.items()]
     known = np.isfinite(normals)
     if not known.all():
@@ -48,28 +82,24 @@ def write_ply(
     rows = slice(None) if kept.all() else kept
     for names, column in {**columns, **extra}.items():
         _fill(table[names], column[rows])
+    return table
+
+
+def _header(
+    vertex: np.dtype[Any], count: int, faces: npt.NDArray[Any] | None, comments: Sequence[str]
+) -> bytes:
     header = ["ply", "format binary_little_endian 1.0"]
     # A line of the header ends at the first line break.
     header += ["comment " + " ".join(text.split()) for text in comments]
-    header += [f"element vertex {len(table)}"]
+    header += [f"element vertex {count}"]
     header += [
-        f"property {PLY_TYPE[table.dtype[names].base.str]} {name}"
-        for names in table.dtype.names or ()
+        f"property {PLY_TYPE[vertex[names].base.str]} {name}"
+        for names in vertex.names or ()
         for name in names.split()
     ]
-    faces = None
-    if triangles is not None:
-        faces = np.empty(len(whole), dtype=FACE)
-        faces["count"] = 3
-        _fill(faces["vertices"], whole)
+    if faces is not None:
         header += [f"element face {len(faces)}", "property list uchar int vertex_indices"]
-    with path.open("wb") as file:
-        file.write("\n".join([*header, "end_header", ""]).encode("ascii", "replace"))
-        # `tofile` does not say that the disk is full, `write` does.
-        file.write(table.view(np.uint8).data)
-        if faces is not None:
-            file.write(faces.view(np.uint8).data)
-    return len(kept) - len(table)
+    return "\n".join([*header, "end_header", ""]).encode("ascii", "replace")
 
 
 def _fill(field: npt.NDArray[Any], values: npt.NDArray[Any]) -> None:

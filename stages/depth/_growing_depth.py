@@ -48,6 +48,9 @@ MANY = 3
 These show nearly all that the others do, which follow with later states."""
 KEPT = 3 * BESIDE
 """Number of newest views whose estimates are kept."""
+BATCH = 64
+"""Largest number of maps that are estimated together: each takes several times its size meanwhile,
+and the planes of a scene are those of one room."""
 LEFT_BYTES = 150_000_000
 """Memory for the maps of places that the camera has left: 160 maps of 640x360."""
 MOVED, TURNED, ZOOMED = 0.02, 0.001, 0.005
@@ -111,10 +114,10 @@ class GrowingDepth:
             i: self._estimates[i] for i, kept in zip(newest, same, strict=True) if kept
         }
         has_map = np.isin(index, list(self._maps))
-        due = _urgent(~holds, has_map, late=late) if views.growing else ~holds
+        due = _urgent(~holds, has_map, late=late) if views.provisional else ~holds
         self._realign(views, has_map & ~due, cameras)
         if due.any():
-            self._estimate(views, due, cameras)
+            self._estimate_in_batches(views, due, cameras)
             self._cameras |= {index[row]: cameras[index[row]] for row in np.flatnonzero(due)}
             self._realign(views, due, cameras)
         # What belongs to no view any more would be taken for the depth of one that comes back.
@@ -153,6 +156,26 @@ class GrowingDepth:
             i = index[row]
             self._maps[i], self._aligned[i] = realigned(self._maps[i], anchors), cameras[i]
 
+    def _estimate_in_batches(
+        self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]
+    ) -> None:
+        """Estimate the depth of some views; it is unknown where the camera turns on the spot."""
+        rows, errors = np.flatnonzero(due), list[PartNotMade]()
+        without: list[int] = []
+        for batch in np.array_split(rows, -(-len(rows) // BATCH)):
+            first = views.index[max(batch[0] - KEPT, 0)]
+            self._estimates = {i: made for i, made in self._estimates.items() if i >= first}
+            try:
+                self._estimate(views, np.isin(np.arange(len(due)), batch), cameras)
+            except PartNotMade as error:
+                errors.append(error.with_traceback(None))
+                without += views.index[batch].tolist()
+        if not self._maps:
+            raise errors[0]
+        for i in without:
+            self._maps[i] = np.full(views.images.shape[1:3], np.nan, np.float32)
+            self._aligned[i] = UNKNOWN
+
     def _estimate(
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]
     ) -> None:
@@ -166,13 +189,7 @@ class GrowingDepth:
         for n, i in enumerate(index):
             if n not in known and n not in wanted and i in self._maps:
                 known[n] = Estimates.from_depth(self._maps[i])
-        try:
-            maps = self._estimator.depth_of(select_views(views, rows), wanted, known)
-        except PartNotMade:
-            if not self._maps:
-                raise
-            # The camera turns on the spot. Earlier views keep their depth.
-            maps = np.full((len(wanted), *views.images.shape[1:3]), np.nan, np.float32)
+        maps = self._estimator.depth_of(select_views(views, rows), wanted, known)
         for n, depth in zip(wanted, maps, strict=True):
             self._maps[index[n]], self._aligned[index[n]] = depth, UNKNOWN
         self._estimates |= {index[n]: (made, cameras[index[n]]) for n, made in known.items()}

@@ -3,6 +3,9 @@
 The run folder itself shows the place where the camera is. This exporter must precede those that
 write it, and needs `export/transforms`: all that it knows, it reads from the cameras in the
 folders, so it continues after a restart.
+
+A way that is too long for one place leaves overlapping stretches. In the end, `joined/` beside the
+last one holds the trajectory and the cloud of all of them.
 """
 
 from __future__ import annotations
@@ -11,24 +14,35 @@ from itertools import count
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from pydantic import Field
+
 from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing_folder
 from pipeline.contract import Artifact, Context, Options, Points, Stage, Views
-from pipeline.contract.places import EARLIER, MOST_PLACES, PLACES, earlier_places, keeps_beginning
+from pipeline.contract.places import EARLIER, PLACES, earlier_places, keeps_beginning
 from stages.export._place_folders import CAMERAS, images_in, keyframes_in
+from stages.export._publish import publish_folder
+from stages.export._stretches import CLOUD, TRAJECTORY, Stretch, way_to, write_joined
 
 __all__ = ["Config", "Model"]
 
-SURFACE, SPLATS = ("points.ply", "mesh.ply"), "splats.ply"
-FILES = (CAMERAS, "trajectory.tum", *SURFACE, SPLATS)
-MODEL = "sparse/0"
+SURFACE, SPLATS = (CLOUD, "mesh.ply"), "splats.ply"
+FILES = (CAMERAS, TRAJECTORY, *SURFACE, SPLATS)
+MODEL, JOINED = "sparse/0", "joined"
 PRUNED = (
-    f"the camera has left more than {MOST_PLACES - 1} places: small and old ones are deleted; "
+    "the camera has left more than {} places: small and old ones are deleted; "
     "with --split, every part keeps its own"
 )
 
 
 class Config(Options):
-    """No options."""
+    """Options of `export/earlier_places`."""
+
+    keep: int | None = Field(
+        None,
+        ge=1,
+        le=10_000,
+        description="number of places to keep: small and then old ones are deleted; unset: all",
+    )
 
 
 class Model(Stage[Config]):
@@ -40,6 +54,7 @@ class Model(Stage[Config]):
     """
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
+    archives: ClassVar[bool] = True
 
     def open(self, context: Context) -> None:
         """Start with the folders that there are."""
@@ -72,6 +87,8 @@ class Model(Stage[Config]):
                 for other in again:
                     remove_folder(other)
             self._prune(root)
+        if not views.growing:
+            self._join(Stretch.of(views, points), root)
 
     def finish(self) -> None:
         """List the places that no finished one has replaced."""
@@ -81,24 +98,39 @@ class Model(Stage[Config]):
         for path in paths:
             self.context.report(Artifact(path=path, kind="unfinished place"))
         if paths:
+            named = ", ".join(paths) if len(paths) <= 3 else f"{paths[0]} and {len(paths) - 1} more"
             self.warn(
-                f"{', '.join(paths)}: not part of a finished place; kept as it was when the camera "
-                "left it, neither refined nor checked"
+                f"{named}: not part of a finished place; kept as it was when the camera left it"
             )
         if self._pruned:
-            self.warn(PRUNED)
+            self.warn(PRUNED.format(self.config.keep))
+
+    def _join(self, last: Stretch, root: Path) -> None:
+        """Write the whole way that ends with a finished place, if it has several stretches."""
+        others = [Stretch.read(one) for one in earlier_places(root) if (one / TRAJECTORY).is_file()]
+        way = way_to(last, others)
+        if len(way) == 1:
+            return
+        with publish_folder(self, JOINED, "whole way") as folder:
+            write_joined(way, folder)
+        start_s, end_s = last.time_us[[0, -1]] / 1e6
+        self.warn(
+            f"the finished place shows only {start_s:.1f}-{end_s:.1f} s; {JOINED}/ holds cloud and "
+            f"trajectory from {way[-1].time_us[0] / 1e6:.1f} s on, of {len(way)} stretches between "
+            "which no loop is closed"
+        )
 
     def _prune(self, root: Path) -> None:
         """Remove a folder if there are too many: the oldest of the small ones, else the oldest."""
-        found = {other: keyframes_in(other) for other in earlier_places(root)}
-        if len(found) < MOST_PLACES:
+        if self.config.keep is None or len(earlier_places(root)) <= self.config.keep:
             return
+        found = {other: keyframes_in(other) for other in earlier_places(root)}
         large = max(map(len, found.values())) / 2
         order = {one: (len(some) > large, min(some, default=0)) for one, some in found.items()}
         remove_folder(min(order, key=order.__getitem__))
         if not self._pruned:
             self._pruned = True
-            self.warn(PRUNED)
+            self.warn(PRUNED.format(self.config.keep))
 
 
 def _keep(folder: Path, root: Path) -> None:

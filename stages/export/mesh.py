@@ -45,7 +45,7 @@ class Model(Stage[Config]):
         self, points: Points, objects: Objects | None = None, views: Views | None = None
     ) -> None:
         """Write the mesh, if the message contains one."""
-        growing = views is not None and views.growing
+        growing = views is not None and views.provisional
         first = None if views is None else views.index[:1].tolist()
         if not growing or first != self._first:
             # The mesh in the folder is in another world than the cameras, and must not stay.

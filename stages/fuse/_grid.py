@@ -145,7 +145,7 @@ class Grid:
         far = sum(voxels[i] > FAR for i in moved)
         if 2 * far > len(there):
             return False
-        if views.growing:
+        if views.provisional:
             moved = moved[: max(far, again)]
         if moved:
             self._take_back(moved, views, depth, farthest)

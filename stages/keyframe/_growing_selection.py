@@ -56,8 +56,10 @@ class GrowingSelection:
         self.frames: list[CandidateFrame] = []
         self.thinned = False
         """Whether there were too many, so that some were left out."""
-        self.dropped = False
-        """Whether the oldest ones were dropped."""
+        self.full = False
+        """Whether the older half is dropped before the next `take` adds any."""
+        self.dropped = 0
+        """Number of keyframes that were dropped."""
         self._last: CandidateFrame | None = None
         """Frame from which the distance to the next keyframe is measured."""
         self._views: list[Appearance] = []
@@ -79,7 +81,7 @@ class GrowingSelection:
             delay_s: How long a state of the place takes while the next one waits.
         """
         sparser = min(max(delay_s / SLOW_S, 1.0), MOST_SPARSE)
-        last = self._last
+        last, was_full = self._last, self.full
         for before, frame in pairwise([None, *frames]):
             steps = AT_ONCE if before is last else sparser
             if last is not None and (
@@ -91,11 +93,14 @@ class GrowingSelection:
             view = Appearance(frame.image)
             if len(self.frames) >= MANY * most and not self._adds_something(view):
                 continue
+            if was_full:
+                self._drop_older()
+                was_full = False
             self.frames.append(frame)
             self._views.append(view)
             self._changed = True
-            if len(self.frames) > most and self._drops:
-                self._thin_or_drop_older()
+            if len(self.frames) >= most and self._drops:
+                self.full = self.full or not self._thin_older()
             elif len(self.frames) > most:
                 self._thin()
         self._last = last
@@ -105,7 +110,8 @@ class GrowingSelection:
 
     def due(self) -> bool:
         """Return whether the keyframes are to be passed on now."""
-        due = self._changed and len(self.frames) >= (1 + LEAST_MORE) * self._passed_on
+        enough = self.full or len(self.frames) >= (1 + LEAST_MORE) * self._passed_on
+        due = self._changed and enough
         if due:
             self._passed_on, self._changed = len(self.frames), False
         return due
@@ -134,7 +140,7 @@ class GrowingSelection:
             "step": self._step,
             "thinned": self.thinned,
             "dropped": self.dropped,
-            "updated": [self._passed_on, self._changed],
+            "updated": [self._passed_on, self._changed, self.full],
             "loop": [self._new, self._closing],
         }
 
@@ -144,7 +150,7 @@ class GrowingSelection:
         self._views = [Appearance(frame.image) for frame in self.frames]
         self._last = None if state["last"] is None else frames[state["last"]]
         self._step, self.thinned, self.dropped = state["step"], state["thinned"], state["dropped"]
-        self._passed_on, self._changed = state["updated"]
+        self._passed_on, self._changed, self.full = state["updated"]
         self._new, self._closing = state["loop"]
 
     def _far_enough(self, frame: CandidateFrame, last: CandidateFrame, steps: float) -> bool:
@@ -179,20 +185,23 @@ class GrowingSelection:
         self._keep([*older, newest])
         self.thinned = True
 
-    def _thin_or_drop_older(self) -> None:
-        """Leave the older keyframes two steps apart; if that frees too few, drop the older half.
+    def _thin_older(self) -> bool:
+        """Leave the older keyframes two steps apart, unless that frees too few; return if so.
 
         Measured on a walk through four rooms: the cloud has an F-score of .81 with keyframes two
         steps apart, and of .61 with four.
         """
-        count = len(self.frames)
         left = thinned(self.frames[:-TRACKED], 2 * self._step) + self.frames[-TRACKED:]
-        if len(left) <= MOST_LEFT * count:
-            self._keep(left)
-            self.thinned = True
-        else:
-            self._keep(self.frames[count // 2 :])
-            self.dropped = True
+        if len(left) > MOST_LEFT * len(self.frames):
+            return False
+        self._keep(left)
+        self.thinned = True
+        return True
+
+    def _drop_older(self) -> None:
+        half = len(self.frames) // 2
+        self._keep(self.frames[half:])
+        self.dropped, self.full = self.dropped + half, False
 
     def _keep(self, frames: list[CandidateFrame]) -> None:
         views = dict(zip(self.frames, self._views, strict=True))

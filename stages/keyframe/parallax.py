@@ -31,6 +31,7 @@ from pipeline.contract import (
     Stage,
     stack_known,
 )
+from pipeline.contract.places import DROPPED
 from stages.keyframe._candidate import CandidateFrame, thinned
 from stages.keyframe._classes import ClassNames
 from stages.keyframe._growing_selection import GrowingSelection
@@ -91,10 +92,11 @@ class Config(Options):
         description="above this many keyframes the step is made larger; unset: "
         f"{MOST}, and with pose.model=odometry as many as fit into max_memory_mb",
     )
-    drop_oldest: bool = Field(
-        False,
+    drop_oldest: bool | None = Field(
+        None,
         description="with too many keyframes in a growing place, keep the step: thin the older "
-        "ones once, then drop the older half; export.earlier_places keeps that part",
+        "ones once, then drop the older half; export.earlier_places keeps that part; unset: "
+        "unless max_keyframes is set",
     )
     max_memory_mb: int = Field(
         500,
@@ -108,7 +110,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 5
+    version = 6
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -128,11 +130,12 @@ class Model(Stage[Config]):
         self._last_index = -1
         self._warned = False
         """Whether it was checked that the camera moves."""
+        drops = self.config.drop_oldest
         self._growing = GrowingSelection(
             step=SPARSER * self.config.step * (1 - FINE / 2),
             spacing_s=self.config.spacing_s,
             first=self.config.min_keyframes,
-            drops=self.config.drop_oldest,
+            drops=self.config.max_keyframes is None if drops is None else drops,
         )
 
     def process(
@@ -187,7 +190,9 @@ class Model(Stage[Config]):
         if self.context.grows:
             self._take_growing(self._limit(self._keyframes[0]))
         kept = self._growing.frames
-        if len(kept) < ENOUGH * self.config.min_keyframes:
+        if self._growing.dropped:
+            self.measure(DROPPED, self._growing.dropped)
+        elif len(kept) < ENOUGH * self.config.min_keyframes:
             kept = self._thin_to_step()
         self.measure("keyframes_count", len(kept))
         return self._message(kept, growing=False)
@@ -203,10 +208,11 @@ class Model(Stage[Config]):
                 "those that stay are farther apart, and the place is less exact"
             )
         if growing.dropped and not dropped_before:
+            given = self.config.max_keyframes is not None
             self.warn(
                 f"the camera has seen more than {limit} keyframes can hold: the oldest are dropped "
-                "from now on, and only the last stretch is finished when it stops; for all of a "
-                "long way, raise keyframe.max_keyframes and max_memory_mb, or use --split 90s"
+                "from now on, and only the last stretch is finished in the end; for all of a "
+                f"long way in one place, raise keyframe.{'max_keyframes and ' * given}max_memory_mb"
             )
 
     def _ignored(self, kept: list[CandidateFrame]) -> Array | None:
@@ -239,6 +245,7 @@ class Model(Stage[Config]):
             classes=self._classes.stacked([frame.classes for frame in kept], *size),
             class_names=self._classes.names,
             growing=growing,
+            full=growing and self._growing.full,
         )
 
     def snapshot(self) -> dict[str, Any]:

@@ -118,7 +118,7 @@ class GrowingModels:
             overlap: Number of neighbors that each keyframe is matched to, on either side.
             angle_deg: Minimum triangulation angle of the initial pair.
             refine_intrinsics: Whether given intrinsics may change.
-            exact: Whether all states are to be exact, not only those that `refine` leaves.
+            exact: Whether all states are to be exact, not only those that are `refined`.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
         """
@@ -186,11 +186,12 @@ class GrowingModels:
                 if place.turned:
                     self._extend_back(place, keyframes, len(self.index) - 1, len(self.index))
 
-    def refine(self, keyframes: Keyframes) -> None:
-        """Refine each model as a whole."""
-        for place in self._places:
-            self._refine(place, keyframes, len(self.index) - 1)
-            self._converge(place, keyframes)
+    def refined(self, model: Any, keyframes: Keyframes) -> pycolmap.Reconstruction:
+        """Refine one of the models as a whole, and return what replaces it."""
+        place = next(place for place in self._places if place.model is model)
+        self._refine(place, keyframes, len(self.index) - 1)
+        self._converge(place, keyframes)
+        return place.model
 
     def of(self, keyframes: Keyframes) -> Self:
         """Return what is known about some of the keyframes, after the end of the stream."""

@@ -17,6 +17,7 @@ from stages.pose._adjustment import focal_deviation
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._cameras import with_usable_intrinsics
+from stages.pose._coverage import Coverage
 from stages.pose._failure_reasons import enough_views, why_no_motion
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
@@ -77,7 +78,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 13
+    version = 14
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -91,6 +92,7 @@ class Odometry(StructureFromMotion[C]):
         """Source indices of the keyframes of the place that was passed on last."""
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
+        self._coverage = Coverage()
         self._warned_of: set[str] = set()
         self._examined = 0
         """Number of images of the place when the shape of its pixels was last examined."""
@@ -121,12 +123,15 @@ class Odometry(StructureFromMotion[C]):
         """
         keyframes = with_usable_intrinsics(keyframes)
         twins = self._models.twins
+        self._coverage.update(keyframes)
         self._models.add(keyframes)
         if self._models.twins and not twins:
             self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)
+        if gaps := self._coverage.gaps:
+            self.lost(f"the place at {gaps}", "its keyframes were dropped before it was made")
         self._grown_places = [
             keyframes.index[np.array(model.reg_image_ids()) - 1] for model in self._models.all
         ]
@@ -139,19 +144,28 @@ class Odometry(StructureFromMotion[C]):
         # Keyframes that were thinned out since do not count.
         last = np.isin(before, index).sum()
         if index[0] not in before[:1]:
-            last = EARLIEST // 2 if self.config.growth >= EXACT else 0
-        grown = not np.array_equal(index, before) and len(index) >= self.config.growth * last
-        if grown:
-            self._passed_on = index
-        return bool(grown)
+            last = max(last, EARLIEST // 2) if self.config.growth >= EXACT else 0
+        return not np.array_equal(index, before) and bool(len(index) >= self.config.growth * last)
+
+    def _to_archive(self, keyframes: Keyframes) -> pycolmap.Reconstruction | None:
+        """Return a model that must be passed on now, since its keyframes may be dropped."""
+        if keyframes.full:
+            due = self._models.all
+        else:
+            due = [model for model in self._models.all if model is not self._models.here]
+        for model in sorted(due, key=lambda model: min(model.reg_image_ids())):
+            if not self._coverage.covers(keyframes.pts_ns[np.array(model.reg_image_ids()) - 1]):
+                return model
+        return None
 
     def snapshot(self) -> dict[str, Any]:
         """Return features, matches and models."""
-        return self._models.snapshot()
+        return {**self._models.snapshot(), "coverage": self._coverage.snapshot()}
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot."""
         self._models.restore(state)
+        self._coverage.restore(state["coverage"])
 
     def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
         """Finish the largest place that has grown among some keyframes, without the others."""
@@ -208,31 +222,39 @@ class Odometry(StructureFromMotion[C]):
         return np.concatenate([super()._links(keyframes, places), keyframes.index[ends]])
 
     def _views_so_far(self, keyframes: Keyframes) -> Views | None:
-        """Return the place where the camera is."""
-        model = self._models.here
-        if model is None or not self._grown(model):
-            return None
-        if self.config.growth >= EXACT:
-            self._models.refine(keyframes)
+        """Return the place where the camera is, or for the last time one that it has left."""
+        exact = self.config.growth < EXACT
+        model = None if exact else self._to_archive(keyframes)
+        archived = model is not None
+        if model is None:
             model = self._models.here
-            assert model is not None
+            if model is None or not self._grown(model):
+                return None
+        if not exact:
+            model = self._models.refined(model, keyframes)
+        if archived and keyframes.full:
+            verdict = agreement(posed_features(model), self._models.pairs)
+            if verdict.doubtful:
+                until_s, why = keyframes.pts_ns[-1] / 1e9, verdict.reason(keyframes.pts_ns)
+                self.warn(f"the poses before {until_s:.1f} s are not reliable: {why}", lasting=True)
         self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
         views = views_from(
             model, keyframes, scale="arbitrary", normalize=False, undistorted=self._undistorted
         )
-        count = len(views.index)
+        self._passed_on, count = views.index, len(views.index)
+        if exact or archived:
+            self._coverage.cover(views.pts_ns)
         due = count >= max(EXAMINED, 2 * self._examined)
         self._examined = count if due else min(count, self._examined)
         self._warn_of_camera(model, views, keyframes, pixels=due)
-        return replace(views, growing=True, incremental=True)
+        return replace(views, growing=True, incremental=True, archived=archived)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
         """Return the place as it has grown; None unless it is the only one, whole and reliable."""
         places, count = self._grown_places, len(keyframes.index)
         if len(places) != 1 or len(places[0]) < GOOD_SHARE * count:
             return None
-        self._models.refine(keyframes)
-        model = self._models.all[0]
+        model = self._models.refined(self._models.all[0], keyframes)
         if agreement(posed_features(model), self._models.pairs).doubtful:
             return None
         views = views_from(model, keyframes, scale="arbitrary", normalize=False)

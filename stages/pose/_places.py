@@ -18,7 +18,7 @@ from pipeline.contract import Array, Keyframes
 from pipeline.contract.places import MOST_PLACES
 from pipeline.errors import PartNotMade
 
-__all__ = ["PosedPart", "join_places", "reconstruct_places", "select", "with_largest"]
+__all__ = ["FEWEST", "PosedPart", "join_places", "reconstruct_places", "select", "with_largest"]
 
 FEWEST = 5
 """Minimum number of keyframes of each place after the first."""

@@ -278,6 +278,15 @@ def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> N
     ]
 
 
+def test_all_views_of_an_archived_state_are_estimated_in_batches(
+    views: Views, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_growing_depth, "BATCH", 6)
+    estimator = Counter()
+    GrowingDepth(estimator).update(dataclasses.replace(views, growing=True, archived=True))
+    assert estimator.asked == views.index.reshape(2, 5).tolist()
+
+
 def test_a_late_place_estimates_every_other_new_view(views: Views) -> None:
     estimator = Counter()
     growing = GrowingDepth(estimator)

@@ -8,7 +8,6 @@ import pytest
 from pipeline.chain import wire
 from pipeline.config import load
 from pipeline.contract import Views
-from pipeline.contract.places import MOST_PLACES
 from pipeline.errors import require
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.ply_reader import read_ply
@@ -17,6 +16,7 @@ from stages.export import _renewal
 from tests.support import results, splat_scenes
 
 KITCHEN, HALL, CELLAR = range(0, 6), range(10, 15), range(20, 24)
+KEEP = 7
 EXPORTS = ("earlier_places", "trajectory", "points", "mesh", "colmap", "transforms")
 
 
@@ -30,7 +30,8 @@ def write(folder: Path, *places: range, growing: bool = True, surface: bool = Tr
     views = views_of(*places, growing=growing)
     points = [points_of(places[0])] if surface else []
     for model in EXPORTS:
-        results.export(model, folder, [(views, *points)])
+        options = {"keep": KEEP} if model == "earlier_places" else {}
+        results.export(model, folder, [(views, *points)], **options)
 
 
 def points_of(place: range):
@@ -134,11 +135,11 @@ def test_a_stretch_whose_keyframes_were_dropped_stays(tmp_path):
 
 @pytest.mark.parametrize(("length", "first"), [(3, [0, 10, 400]), (6, [200, 300, 400])])
 def test_of_many_places_small_ones_go_first_and_then_the_oldest(run, length, first):
-    for number in range(1, MOST_PLACES + 1):
+    for number in range(1, KEEP + 2):
         write(run, range(100 * number, 100 * number + length), surface=False)
-    heard = results.export("earlier_places", run, [(views_of(range(5000, 5003)),)])
+    heard = results.export("earlier_places", run, [(views_of(range(5000, 5003)),)], keep=KEEP)
     begins = sorted(held(folder)[0][0] for folder in earlier(run))
-    assert (len(begins), begins[:3]) == (MOST_PLACES - 1, first)
+    assert (len(begins), begins[:3]) == (KEEP, first)
     assert "are deleted" in heard.warnings[0]
 
 

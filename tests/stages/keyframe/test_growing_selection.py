@@ -120,11 +120,15 @@ def test_the_oldest_are_dropped_instead_of_thinning_twice() -> None:
     selection, resumed = selected(drops=True), selected(drops=True)
     selection.take(frames[:30], most=24)
     assert (selection.thinned, selection.dropped) == (True, False)
-    selection.take(frames[:70], most=24)
+    while not selection.full:
+        selection.take(frames[: selection.frames[-1].index + 2], most=24)
+    assert (selection.due(), selection.frames[0].index) == (True, 0), "all are passed on once more"
     resumed.restore(selection.snapshot({frame: n for n, frame in enumerate(frames)}), frames)
-    assert resumed.dropped
     for one in (selection, resumed):
-        one.take(frames, most=24)
+        one.take(frames[: one.frames[-1].index + 2], most=24)
+        assert (one.dropped, one.full) == (12, False)
+        for end in range(len(frames)):
+            one.take(frames[: end + 1], most=24)
         assert one.due()
         index = np.array([frame.index for frame in one.frames])
         assert 12 <= len(index) <= 24

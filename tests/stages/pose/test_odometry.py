@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline.contract import Context, Event, Keyframes, Progress, Views
+from pipeline.contract import Context, Event, Keyframes, Loss, Progress, Views
 from pipeline.errors import PartNotMade
 from stages.pose import odometry
 from stages.pose._places import select
@@ -149,3 +149,23 @@ def test_a_camera_that_comes_back_again_and_again_is_not_at_rest(film: Truth) ->
     there = list(range(0, VIEWS, 2))
     rows = (there + there[-2:0:-1]) * 2
     assert static_share(np.stack([film.images[i] for i in rows]), np.zeros(len(rows))) < 0.03
+
+
+@pytest.mark.slow
+def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframes) -> None:
+    """A room, six blank keyframes, and another room; neither has doubled when it is due."""
+    other = arc(7, views=22, sweep_rad=1.6, width=320, height=180)
+    parts = keyframes.images, 0 * keyframes.images[:6], [other.images[i] for i in range(22)]
+    both, events = keyframes_with(np.concatenate(parts)), list[Event]()
+    model, restarted = (odometry.Model(odometry.Config(features=800)) for _ in range(2))
+    model.open(Context())
+    states = so_far(both, 13), so_far(both, 38), so_far(both, 39), so_far(both, 41)
+    found = [model.process(replace(state, full=state is states[-1])) for state in states]
+    ends = [(one.index[-1], one.archived) for one in found if isinstance(one, Views)]
+    assert ends == [(12, False), (15, True), (38, False), (40, True)]
+    restarted.open(Context(report=events.append))
+    restarted.restore(model.snapshot())
+    restarted.process(select(both, both.index >= 28))
+    start_s, end_s = both.pts_ns[[16, 21]] / 1e9
+    lost = [event.what for event in events if isinstance(event, Loss)]
+    assert lost == [f"the place at {start_s:.1f}-{end_s:.1f} s"]
