@@ -190,7 +190,9 @@ class GrowingModels:
         """Refine one of the models as a whole, and return what replaces it."""
         place = next(place for place in self._places if place.model is model)
         self._refine(place, keyframes, len(self.index) - 1)
-        self._converge(place, keyframes)
+        self._converge(
+            place, keyframes, ROUGHLY_CONVERGED if len(place.rows) > SMALL else CONVERGED
+        )
         return place.model
 
     def of(self, keyframes: Keyframes) -> Self:
@@ -357,7 +359,7 @@ class GrowingModels:
             if other not in posed and row - RETRIED <= other < row:
                 self._register_earlier(place, keyframes, other, row)
         place.loop |= self._revisits(row - LOOP_WAIT) and not self._revisits(row - LOOP_WAIT - 1)
-        share = REFINED_SHARE if place.loop else GROWN - 1
+        share = REFINED_SHARE if place.loop and self._exact else GROWN - 1
         count = place.model.num_reg_images()
         if self._exact and GROWN * place.converged_at <= count <= SMALL:
             self._converge_with_new_points(place, keyframes, row)
@@ -467,14 +469,16 @@ class GrowingModels:
         return [pair for pair in self._pairs_until(last) if pair.i in near or pair.j in near]
 
     def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
+        # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
+        exact = self._exact or place.model.num_reg_images() > SMALL
         return Mapper(
             place.model,
             fill_cache(self.features, self._lenses.of(keyframes), pairs),
             seed=self._seed,
             refine_intrinsics=self._refines,
-            loss_scale_px=place.loss_scale_px if self._exact else None,
+            loss_scale_px=place.loss_scale_px if exact else None,
             keep_narrow=place.turned,
-            triangulated=lambda: self._exact and self._refine_observations(place, keyframes),
+            triangulated=lambda: exact and self._refine_observations(place, keyframes),
         )
 
     def _refine(
