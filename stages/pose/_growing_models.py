@@ -2,8 +2,8 @@
 
 A keyframe joins the model that it shares most points with. Where it joins none for long, the camera
 is at another place, of which another model begins; once matches connect two models, they become
-one. Features, matches and models are kept, and so the time per keyframe does not grow with the
-length of the stream. The result depends on the keyframes, not on how many arrive together.
+one. Features, matches and models are kept, and so a keyframe takes little more time in a large
+place than in a small one. The result depends on the keyframes, not on how many arrive together.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from stages.pose._initialization import (
     InitialModel,
     initial_pairs,
     only_turns,
+    repair_beginning,
     shows_parallax,
 )
 from stages.pose._lenses import Lenses
@@ -190,9 +191,10 @@ class GrowingModels:
         """Refine one of the models as a whole, and return what replaces it."""
         place = next(place for place in self._places if place.model is model)
         self._refine(place, keyframes, len(self.index) - 1)
-        self._converge(
-            place, keyframes, ROUGHLY_CONVERGED if len(place.rows) > SMALL else CONVERGED
-        )
+        count = len(place.rows)
+        self._converge(place, keyframes, ROUGHLY_CONVERGED if count > SMALL else CONVERGED)
+        if keyframes.growing and count < 2 * YOUNG:
+            repair_beginning(place, self.pairs, partial(self._begun, keyframes))
         return place.model
 
     def of(self, keyframes: Keyframes) -> Self:

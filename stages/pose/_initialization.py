@@ -16,6 +16,7 @@ import numpy as np
 
 from pipeline.contract import Keyframes
 from pipeline.errors import later
+from stages._geometry.transforms import invert
 from stages.pose._agreement import PosedFeatures, agreement, posed_features
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence
@@ -32,6 +33,7 @@ __all__ = [
     "InitialModel",
     "initial_pairs",
     "only_turns",
+    "repair_beginning",
     "shows_parallax",
 ]
 
@@ -113,6 +115,26 @@ class Attempts:
             return None
         alike = [one for one in candidates if one.explained >= most - AS_MANY]
         return min(alike, key=lambda one: (one.error_px, -one.explained)).place
+
+
+def repair_beginning(
+    place: PlaceModel, pairs: list[Pair], mapped: Callable[[list[Pair], range], PlaceModel | None]
+) -> None:
+    """Map a young place again if its matches agree on other poses, and keep that if they then fit.
+
+    Poses from a wrong first focal length stay wrong when later images correct it, and are too few
+    for the checks of a long way. Measured in 1 of 68 starts: three steps 3.5 times too long.
+    """
+    if not agreement(posed_features(place.model), pairs).mixed:
+        return
+    rows = place.rows
+    own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
+    other = mapped(own, range(rows[0], rows[-1] + 1))
+    if other is None or not np.array_equal(other.rows, rows):
+        return
+    if not agreement(posed_features(other.model), pairs).mixed:
+        other.move_to(invert(place.T_camera_world))
+        vars(place).update(vars(other))
 
 
 def shows_parallax(

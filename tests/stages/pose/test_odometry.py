@@ -169,3 +169,23 @@ def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframe
     start_s, end_s = both.pts_ns[[16, 21]] / 1e9
     lost = [event.what for event in events if isinstance(event, Loss)]
     assert lost == [f"the place at {start_s:.1f}-{end_s:.1f} s"]
+
+
+@pytest.mark.slow
+def test_a_wrong_beginning_is_mapped_again(film: Truth, keyframes: Keyframes) -> None:
+    """The first three cameras are turned, and have lost the points that would turn them back."""
+    stage = odometry.Model(odometry.Config(features=800))
+    stage.open(Context())
+    assert stage.process(so_far(keyframes, 11)) is None
+    model = stage._models.here
+    assert model is not None
+    for image in map(model.image, (1, 2, 3)):
+        for keypoint in image.get_observation_point2D_idxs():
+            if image.point2D(keypoint).has_point3D():
+                model.delete_observation(image.image_id, keypoint)
+        pose = image.cam_from_world()
+        pose.rotation = type(pose.rotation)(np.array([0.3, 0, 0])) * pose.rotation
+        image.frame.rig_from_world = pose
+    views = stage.process(so_far(keyframes, 12))
+    assert isinstance(views, Views)
+    assert error_percent(views, film) < 0.3
