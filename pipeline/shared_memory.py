@@ -30,6 +30,8 @@ MOST_BUFFERS = 4
 SPARE_FOR = 16
 """Number of states that only add rows after which spare buffers are released. Depth maps change
 every few states; with a new buffer each time, copying them took a third of the time of depth."""
+LEAP = 32
+"""Change in the number of rows from which earlier buffers are not kept: such states are rare."""
 OPEN_FILES = Path("/proc/self/fd")
 LOCKS = OPEN_FILES.is_dir()
 """Whether the system can tell if another process is using a buffer."""
@@ -175,6 +177,8 @@ class GrowingStack:
                 del self._buffers[:-1]
             return self._buffers[-1].write(rows, array)
         self._appends = 0
+        if self._buffers and abs(len(rows) - self._buffers[-1].count) >= LEAP:
+            self._buffers = []
         buffer = next((one for one in self._buffers if one.is_free(len(rows))), None)
         if buffer is None:
             first = array(rows[0])
@@ -196,6 +200,11 @@ class _Buffer:
         self._values[0] = values
         self._rows = [row]
         self._returned: list[weakref.ref[npt.NDArray[Any]]] = []
+
+    @property
+    def count(self) -> int:
+        """Number of rows that it holds."""
+        return len(self._rows)
 
     def can_append(self, rows: Sequence[object]) -> bool:
         """Return whether `rows` only adds to the current rows, and fits."""

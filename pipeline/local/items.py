@@ -39,6 +39,7 @@ def only(items: Items, wanted: set[type], *, growing: bool) -> Items:
             there = {kind: message for kind, message in item.items() if kind in wanted}
             if there and (growing or not is_growing(there)):
                 yield there
+            del item, there
     finally:
         close_items(items)
 

@@ -73,6 +73,7 @@ class Prefetch(Iterator[T], Generic[T]):
             for item in self._upstream:
                 if not self._put(item):
                     break
+                del item
         except BaseException as error:
             end = _End(error)
         finally:

@@ -400,6 +400,8 @@ class _StageRunner:
             for item in items:
                 self._feed(item)
                 yield item
+                # The next state of a place may take minutes, and as much memory again.
+                del item
             last: Messages = {}
             if self._stage is not None and not self._stopped:
                 self._attempt(last, "the end of the stream", self._finish)

@@ -27,8 +27,9 @@ LEAST_SHARED = 4
 """Minimum number of cameras that two stretches have in common."""
 MOST_APART = 0.05
 """Largest RMS distance between these after the alignment, as a share of that from their center."""
-SAME_SURFACE = 4.0
-"""Distance up to which a point is on the surface of the next stretch, in spacings of its points."""
+SAME_SURFACE, BESIDE = 4.0, 0.9
+"""Distances up to which a point is one of the next stretch, across and along its surface, in
+spacings of the points."""
 SAMPLES = 1000
 """Approximate number of points that give that spacing."""
 
@@ -110,7 +111,11 @@ def _without_overlap(way: list[Stretch]) -> Iterator[Cloud]:
         if later is not None:
             tree = cKDTree(later, balanced_tree=False)
             spacing = np.median(tree.query(later[:: len(later) // SAMPLES + 1], [2])[0])
-            new = np.isinf(tree.query(xyz, distance_upper_bound=SAME_SURFACE * spacing)[0])
+            distance, nearest = tree.query(xyz, distance_upper_bound=SAME_SURFACE * spacing)
+            near = np.isfinite(distance)
+            # A point beside the edge of that surface continues it.
+            aside = np.cross(later[nearest[near]] - xyz[near], normals[near])
+            new[near] = np.linalg.norm(aside, axis=1) > BESIDE * spacing
         yield xyz[new], normals[new], rgb[new]
         later = xyz
 

@@ -120,19 +120,19 @@ class Attempts:
 def repair_beginning(
     place: PlaceModel, pairs: list[Pair], mapped: Callable[[list[Pair], range], PlaceModel | None]
 ) -> None:
-    """Map a young place again if its matches agree on other poses, and keep that if they then fit.
+    """Map a young place again if its matches contradict its poses, and keep that if they then fit.
 
     Poses from a wrong first focal length stay wrong when later images correct it, and are too few
     for the checks of a long way. Measured in 1 of 68 starts: three steps 3.5 times too long.
     """
-    if not agreement(posed_features(place.model), pairs).mixed:
+    if not _contradicted(place, pairs):
         return
     rows = place.rows
     own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
     other = mapped(own, range(rows[0], rows[-1] + 1))
     if other is None or not np.array_equal(other.rows, rows):
         return
-    if not agreement(posed_features(other.model), pairs).mixed:
+    if not _contradicted(other, pairs):
         other.move_to(invert(place.T_camera_world))
         vars(place).update(vars(other))
 
@@ -175,6 +175,11 @@ def initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:
     rows = {pair.i for pair in pairs if pair.j == row and len(pair.inliers) >= INITIAL_INLIERS}
     rows.update(range(row + 1 - NEWEST, row + 1))
     return [pair for pair in pairs if pair.i >= start and pair.i in rows and pair.j in rows]
+
+
+def _contradicted(place: PlaceModel, pairs: list[Pair]) -> bool:
+    verdict = agreement(posed_features(place.model), pairs)
+    return verdict.mixed or verdict.jumps
 
 
 def _explained_share(posed: PosedFeatures, pairs: list[Pair]) -> float:

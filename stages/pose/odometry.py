@@ -1,8 +1,8 @@
 """Poses while the video runs: each new keyframe is added to the reconstruction of the earlier ones.
 
-The place grows while the camera moves, and the time per keyframe does not grow with the length of
-the video: for cameras, and for videos that are too long for `pose/colmap`. With `refine`, all poses
-are refined together at the end of the stream, as by `pose/colmap`.
+The place grows while the camera moves, and the time per keyframe is bounded by the number of
+keyframes that are kept: for cameras, and for videos that are too long for `pose/colmap`. With
+`refine`, all poses are refined together at the end of the stream, as by `pose/colmap`.
 """
 
 from __future__ import annotations

@@ -125,3 +125,10 @@ def test_spare_memory_outlasts_a_few_states_that_only_add_rows(appends: int, kep
     assert stack.of(rows, array)[:, 0].tolist() == [row[0] for row in rows]
     assert in_use[-1, 0] == appends - 1
     assert (len(read) < 40) == kept
+
+
+def test_no_spare_memory_is_kept_when_the_rows_double() -> None:
+    stack = GrowingStack()
+    in_use = [stack.of([[n] for n in range(count)], np.array) for count in (40, 80)]
+    assert [len(rows) for rows in in_use] == [40, 80]
+    assert len(stack._buffers) == 1

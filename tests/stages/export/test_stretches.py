@@ -37,7 +37,7 @@ def test_they_are_in_the_world_of_the_last_and_nothing_is_there_twice(tmp_path: 
     assert cloud.normals is not None
     np.testing.assert_allclose(cloud.xyz[:, 2], 2, atol=1e-4)
     np.testing.assert_allclose(cloud.normals[:, 2], -1, atol=1e-4)
-    assert len(np.unique(np.round(10 * cloud.xyz), axis=0)) == len(cloud.xyz) >= 1900
+    assert len(np.unique(np.round(10 * cloud.xyz), axis=0)) == len(cloud.xyz) == 2000
     assert set(cloud.rgb[cloud.xyz[:, 0] > 9.95, 0].tolist()) == {10}
 
 

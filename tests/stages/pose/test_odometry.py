@@ -1,13 +1,16 @@
 """Poses of keyframes that arrive while the video runs, against rendered truth."""
 
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Loss, Progress, Views
 from pipeline.errors import PartNotMade
+from stages._geometry.transforms import invert
 from stages.pose import odometry
+from stages.pose._initialization import repair_beginning
 from stages.pose._places import select
 from stages.pose._static_camera import static_share
 from tests.stages.pose.test_pose import keyframes as keyframes_with
@@ -173,19 +176,16 @@ def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframe
 
 @pytest.mark.slow
 def test_a_wrong_beginning_is_mapped_again(film: Truth, keyframes: Keyframes) -> None:
-    """The first three cameras are turned, and have lost the points that would turn them back."""
-    stage = odometry.Model(odometry.Config(features=800))
+    stage, some = odometry.Model(odometry.Config(features=800)), so_far(keyframes, 11)
     stage.open(Context())
-    assert stage.process(so_far(keyframes, 11)) is None
-    model = stage._models.here
-    assert model is not None
-    for image in map(model.image, (1, 2, 3)):
-        for keypoint in image.get_observation_point2D_idxs():
-            if image.point2D(keypoint).has_point3D():
-                model.delete_observation(image.image_id, keypoint)
+    stage.process(some)
+    models = stage._models
+    place = models._places[0]
+    for image in map(place.model.image, (1, 2, 3)):
         pose = image.cam_from_world()
-        pose.rotation = type(pose.rotation)(np.array([0.3, 0, 0])) * pose.rotation
+        pose.translation = pose.translation + np.array([0, 0.1, 0])
         image.frame.rig_from_world = pose
-    views = stage.process(so_far(keyframes, 12))
-    assert isinstance(views, Views)
-    assert error_percent(views, film) < 0.3
+    truth = film.T_world_camera[place.rows]
+    assert trajectory_error(invert(place.T_camera_world), truth).percent > 1
+    repair_beginning(place, models.pairs, partial(models._begun, some))
+    assert trajectory_error(invert(place.T_camera_world), truth).percent < 0.3
