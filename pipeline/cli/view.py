@@ -16,6 +16,7 @@ from pipeline.api import open as open_run
 from pipeline.cli.argument_types import whole
 from pipeline.cli.viewer_file import write_viewer_file
 from pipeline.contract import Context, Event, Serving, Warn
+from pipeline.contract.places import EARLIER, JOINED
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
@@ -98,7 +99,7 @@ def _view(options: argparse.Namespace, console: Console) -> int:
     if options.turntable is not None:
         write_viewer_file("turntable", look, options.folder, options.turntable, console)
         return 0
-    if busy:
+    if busy or _is_part(options.folder):
         config = options_of(VIEW, "open3d").model_validate(look)
         find_viewer("open3d")(config, Context(report=hear)).show(options.folder, options.screenshot)
         return 0
@@ -115,6 +116,12 @@ def _view(options: argparse.Namespace, console: Console) -> int:
     else:
         print(shown)
     return 0
+
+
+def _is_part(folder: Path) -> bool:
+    """Return whether a folder in a run holds a place that `pipeline.open` does not read."""
+    named = folder.name == JOINED or folder.name.startswith(EARLIER)
+    return named and not (folder / "config.yaml").exists()
 
 
 def _serve(options: argparse.Namespace, context: Context) -> int:

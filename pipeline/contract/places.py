@@ -19,6 +19,7 @@ from pipeline.contract.stage import Context
 __all__ = [
     "DROPPED",
     "EARLIER",
+    "JOINED",
     "MOST_PLACES",
     "PLACES",
     "Places",
@@ -40,6 +41,9 @@ PLACES = "places"
 
 EARLIER = "earlier-"
 """Beginning of the name of a folder in it that holds a place which a camera has left."""
+
+JOINED = "joined"
+"""Subfolder of a place for cloud and trajectory of all stretches of the long way that it ends."""
 
 DROPPED = "dropped_keyframes_count"
 """Metric of the step `keyframe`: number of old keyframes that its last message no longer holds."""

@@ -18,7 +18,7 @@ from pydantic import Field
 
 from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing_folder
 from pipeline.contract import Artifact, Context, Options, Points, Stage, Views
-from pipeline.contract.places import EARLIER, PLACES, earlier_places, keeps_beginning
+from pipeline.contract.places import EARLIER, JOINED, PLACES, earlier_places, keeps_beginning
 from stages.export._place_folders import CAMERAS, images_in, keyframes_in
 from stages.export._publish import publish_folder
 from stages.export._stretches import CLOUD, TRAJECTORY, Stretch, way_to, write_joined
@@ -27,7 +27,7 @@ __all__ = ["Config", "Model"]
 
 SURFACE, SPLATS = (CLOUD, "mesh.ply"), "splats.ply"
 FILES = (CAMERAS, TRAJECTORY, *SURFACE, SPLATS)
-MODEL, JOINED = "sparse/0", "joined"
+MODEL = "sparse/0"
 PRUNED = (
     "the camera has left more than {} places: small and old ones are deleted; "
     "with --split, every part keeps its own"

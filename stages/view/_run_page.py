@@ -6,7 +6,7 @@ from pathlib import Path
 
 import viser
 
-from pipeline.contract.places import EARLIER, PLACES
+from pipeline.contract.places import EARLIER, JOINED, PLACES
 from stages.view._run_panel import MAIN, RunPanel
 from stages.view._run_scene import RunScene
 
@@ -47,6 +47,8 @@ class RunPage:
         if root.parent.name == PLACES:
             root, self._place = root.parents[1], self._place or root.name
         place = root if self._place in (None, MAIN) else root / PLACES / self._place
+        if self._place == JOINED:
+            place = root / JOINED
         if place.name.startswith(EARLIER) and place != root and not place.is_dir():
             # The camera has returned to it, or has stopped.
             self._place, place = MAIN, root

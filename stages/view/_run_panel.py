@@ -15,7 +15,7 @@ import viser
 from PIL import Image
 
 from pipeline.contract.event_feed import FEED
-from pipeline.contract.places import PLACES, earlier_places
+from pipeline.contract.places import JOINED, PLACES, earlier_places
 from stages.view._changes import Changes
 from stages.view._run_moments import VIDEOS, RunMoments, ShownMoment
 from stages.view._run_scene import RunScene
@@ -126,6 +126,8 @@ class RunPanel:
         others = [path.name for path in (self._folder / PLACES).glob("[1-9]*")]
         numbered = sorted((name for name in others if name.isdecimal()), key=int)
         places = (MAIN, *numbered, *(path.name for path in earlier_places(self._folder)))
+        if (self._folder / JOINED).is_dir():
+            places = (*places, JOINED)
         if places != self._places.options:
             self._places.options = places
             self._places.value = self._place if self._place in places else MAIN

@@ -40,3 +40,5 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
             assert len(mesh) == len(cloud), "the mesh is that of an earlier state"
         points.append(len(read_ply(out / "joined" / "points.ply").xyz))
     assert points[1] < points[0] / 2
+    shown = here("view", out / "joined", "--screenshot", tmp_path / "way.png")
+    assert shown.returncode == 0, shown.stderr

@@ -222,6 +222,17 @@ def test_a_place_that_the_camera_has_left_can_be_chosen_until_it_is_gone(server,
     assert shown() == pytest.approx(cloud.xyz, abs=1e-5)
 
 
+def test_the_whole_of_a_long_way_can_be_chosen(server, run_folder):
+    xyz = results.points().xyz + np.float32(5)
+    replace(run_folder / "joined", "points", results.points(xyz=xyz))
+    page = RunPage(server, run_folder, most_points=10**6, most_splats=1000)
+    page.update()
+    assert page.panel._places.options == (MAIN, "joined")
+    page.choose("joined")
+    page.update()
+    assert server.scene.get_handle_by_name("/cloud/points").points == pytest.approx(xyz, abs=1e-5)
+
+
 def test_images_outside_the_run_are_not_shown(server, run_folder):
     secret = run_folder.parent / "000000.jpg"
     shutil.copy(next((run_folder / "images").iterdir()), secret)
