@@ -87,6 +87,7 @@ class StreamGraph(ABC):
                         maker.consumers.append(stage)
             for made in stage.planned.link.ports.makes:
                 makers.setdefault(made, []).append(stage)
+        self._follow_archives()
         self.origins = [
             stage
             for stage in self.stages
@@ -94,6 +95,14 @@ class StreamGraph(ABC):
         ]
         """Stages whose `finish` creates a work item."""
         self.growing = GrowingPlace(self.stages, info, decisions)
+
+    def _follow_archives(self) -> None:
+        """Have the exporters of a place wait for a stage that keeps the files they replace."""
+        for archive in (s for s in self.stages if s.runs and s.planned.link.stage.archives):
+            for stage in self.stages[archive.index + 1 :]:
+                if stage.planned.link.part > 0:
+                    stage.feeders |= archive.bit
+                    archive.consumers.append(stage)
 
     @property
     def source_stage(self) -> StageState:

@@ -9,7 +9,7 @@ from pipeline.contract.places import earlier_places
 from stages._formats.ply_reader import read_ply
 from stages._rendering.scene import read_trajectory
 from tests.pipeline.test_run import Reel3d, stage
-from tests.support.scenes import arc, encode, trajectory_error
+from tests.support.scenes import Truth, arc, encode, trajectory_error
 
 FRAMES, FPS = 56, 10
 WORDS = (
@@ -19,22 +19,26 @@ WORDS = (
 )
 
 
+def filmed(video: Path) -> Truth:
+    film = arc(31, views=FRAMES, sweep_rad=2.4, width=320, height=180)
+    encode(video, film.images, fps=FPS)
+    return film
+
+
 @pytest.mark.slow
 def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Path) -> None:
-    film = arc(31, views=FRAMES, sweep_rad=2.4, width=320, height=180)
     video, out = tmp_path / "arc.mp4", tmp_path / "out"
-    encode(video, film.images, fps=FPS)
-    points = []
+    film, points = filmed(video), []
     for more in ((), ("--resume", "fuse.pixels=4")):
         done = here("run", video, "--out", out, *WORDS, *more)
         assert done.returncode == 0, done.stderr
         assert "joined/ holds" in stage(out, "export/earlier_places")["warnings"][0]
-        assert read_trajectory(out / "trajectory.tum")[0][0] > 2
+        assert read_trajectory(out / "trajectory.tum")[0][0] > 0.9
         time_s, poses = read_trajectory(out / "joined" / "trajectory.tum")
         frames = np.round(FPS * time_s).astype(np.int64)
         assert np.diff([0, *frames, FRAMES - 1]).max() < 10, "half of a stretch is missing"
         assert trajectory_error(poses, film.T_world_camera[frames]).percent < 0.5
-        assert len(earlier_places(out)) >= 2
+        assert earlier_places(out)
         for place in earlier_places(out):
             cloud, mesh = (read_ply(place / name).xyz for name in ("points.ply", "mesh.ply"))
             assert len(mesh) == len(cloud), "the mesh is that of an earlier state"

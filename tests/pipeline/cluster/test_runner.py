@@ -35,6 +35,7 @@ from pipeline.scheduling import ResourceClaim, TaskDone, WorkerEvent, WorkerPool
 from pipeline.telemetry import LogSettings, SilentListener
 from pipeline.worker import StageSpec
 from stages._formats.ply_reader import read_ply
+from tests.pipeline import test_long_film
 from tests.support.on_ray import (
     SCRIPTED,
     Recorded,
@@ -189,6 +190,16 @@ def test_a_place_that_grew_equals_that_of_the_local_runner(
     assert {"flow.mp4", "trajectory.tum", "points.ply"} < files
     assert {name: made.get(name) for name in files} == {name: expected[name] for name in files}
     assert stream_times(tmp_path / "there") == stream_times(tmp_path / "here")
+
+
+@pytest.mark.slow
+def test_a_stretch_is_kept_before_the_last_replaces_it(cluster: Cluster, tmp_path: Path) -> None:
+    """The last poses are known long before the last surface."""
+    test_long_film.filmed(tmp_path / "arc.mp4")
+    source = Source(uri=str(tmp_path / "arc.mp4"), shown="arc.mp4", name="arc")
+    words = (*test_long_film.WORDS, "decode.end_s=3.2")
+    together(cluster, [(source, tmp_path / "out")], *words, preset=presets()["default"])
+    assert np.loadtxt(tmp_path / "out/joined/trajectory.tum")[0, 0] == 0
 
 
 @pytest.mark.slow
