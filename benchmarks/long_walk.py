@@ -3,7 +3,7 @@
     python -m benchmarks.long_walk [run | watch] [--seconds N] [-- OPTION ...]
 
 Runs `reel3d run FILM pose.model=odometry`, or `reel3d watch FILM --as-live`, on a walk through 60
-rendered rooms (640x360, 10 fps, 276 m in as many seconds; rendered once, in ten minutes). Prints
+rendered rooms (640x360, 10 fps, 276 m in as many seconds; rendered once, in 10 to 30 min). Prints
 the CPU time of each process and its peak memory in each fifth of the run. Then for each place:
 which part of the film it shows, the trajectory error as a percentage of its path (bar: .15), and
 the F-score at 5 cm of each of its rooms, aligned by the cameras around that room.
