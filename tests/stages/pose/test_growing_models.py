@@ -99,7 +99,7 @@ def test_refined_keypoints_do_not_pass_to_other_keyframes(
     models.add(some_of(keyframes, range(14)))
     more = [*left, 14, 15]
     models.add(some_of(keyframes, more))
-    models.refine(some_of(keyframes, more))
+    models.refined(models.here, some_of(keyframes, more))
     assert trajectory_error(poses(models), film.T_world_camera[more]).percent < 0.3
     (place,) = models._places
     counts = {number: len(some.xy) for number, some in enumerate(models.features, 1)}
