@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -363,15 +364,19 @@ def test_many_who_follow_a_job_hold_nobody_up(tmp_path: Path) -> None:
         source = f"http://127.0.0.1:{silent.getsockname()[1]}/a.mp4"
         id = server.client.post("/api/jobs", json={"source": source}).json()["id"]
         server.job(id, "running")
+        connected = threading.Barrier(101, timeout=60)
 
         def follow(_: int) -> bytes:
             headers = {"Authorization": f"Bearer {TOKEN}"}
             address = f"{server.address}/api/jobs/{id}/events"
             with httpx.stream("GET", address, headers=headers, timeout=60) as stream:
-                return b"".join(stream.iter_raw())
+                parts = stream.iter_raw()
+                first = next(parts)
+                connected.wait()
+                return first + b"".join(parts)
 
         following = [pool.submit(follow, n) for n in range(100)]
-        time.sleep(2)
+        connected.wait()
         start = time.monotonic()
         assert server.client.get("/api/jobs").status_code == 200
         # It took 40 s when each of them held a thread; other tests share the processor.
