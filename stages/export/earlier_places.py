@@ -100,7 +100,8 @@ class Model(Stage[Config]):
         if paths:
             named = ", ".join(paths) if len(paths) <= 3 else f"{paths[0]} and {len(paths) - 1} more"
             self.warn(
-                f"{named}: not part of a finished place; kept as it was when the camera left it"
+                f"{named}: not part of a finished place; kept as it was when the camera left it, "
+                "without the final checks"
             )
         if self._pruned:
             self.warn(PRUNED.format(self.config.keep))

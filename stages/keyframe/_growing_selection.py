@@ -186,7 +186,7 @@ class GrowingSelection:
         self.thinned = True
 
     def _thin_older(self) -> bool:
-        """Leave the older keyframes two steps apart, unless that frees too few; return if so.
+        """Leave the older keyframes two steps apart; return False if that would free too few.
 
         Measured on a walk through four rooms: the cloud has an F-score of .81 with keyframes two
         steps apart, and of .61 with four.
