@@ -13,6 +13,7 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array
+from stages.keyframe._candidate import CandidateFrame
 
 __all__ = ["Appearance", "is_familiar"]
 
@@ -30,10 +31,10 @@ most .26 for 580 views of similar rooms; at least .74 for views of the same in f
 
 
 class Appearance:
-    """What is compared of an RGB image, uint8 [H, W, 3]."""
+    """What is compared of the image of a frame."""
 
-    def __init__(self, image: Array) -> None:
-        self._image = image
+    def __init__(self, frame: CandidateFrame) -> None:
+        self._frame = frame
         small = cv2.GaussianBlur(self._gray(SMALL).astype(np.float32), (0, 0), 1.0)
         small -= small.mean()
         self._small = small / max(float(np.linalg.norm(small)), 1e-6)
@@ -52,14 +53,14 @@ class Appearance:
     @cached_property
     def _descriptors(self) -> Array:
         """uint8 [N, 32]."""
-        size = np.array(self._image.shape[1::-1])
+        size = np.array(self._frame.image.shape[1::-1])
         width, height = np.ceil(FEATURE_PX * size / size.max()).astype(int).tolist()
         orb = cv2.ORB.create(FEATURES, nlevels=2, edgeThreshold=15, fastThreshold=7)
         keypoints, descriptors = orb.detectAndCompute(self._gray((width, height)), None)
         return descriptors if keypoints else np.zeros((0, 32), np.uint8)
 
     def _gray(self, size: tuple[int, int]) -> Array:
-        resized = cv2.resize(self._image, size, interpolation=cv2.INTER_AREA)
+        resized = cv2.resize(self._frame.image, size, interpolation=cv2.INTER_AREA)
         return cv2.cvtColor(resized, cv2.COLOR_RGB2GRAY)
 
 

@@ -16,7 +16,7 @@ class CandidateFrame:
     """A frame that is or may become a keyframe."""
 
     image: Array
-    """Image, uint8 [H, W, 3]; a kept frame has its own copy, which is never modified."""
+    """Image, uint8 [H, W, 3]; that of a kept frame is not part of a clip, and never modified."""
     pts_ns: int
     index: int
     sharpness: float

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 import cv2
 import numpy as np
 
-from pipeline.contract import Array, Frames, Masks
+from pipeline.contract import Array, Masks
 
 __all__ = ["ClassNames"]
 
@@ -27,13 +27,11 @@ class ClassNames:
         """Labels by ascending number, which begins at 1."""
         return tuple(self._number)
 
-    def of(self, masks: Masks | None, frames: Frames, t: int) -> Array | None:
+    def of(self, masks: Masks, t: int) -> Array | None:
         """Return the class of each pixel of frame t, as a PNG; None if nothing is labeled.
 
         Moving objects are excluded. Boxes without masks are filled, the smallest last.
         """
-        if masks is None or len(masks.moving) != len(frames.images):
-            return None
         rows = np.flatnonzero(masks.frame == t)
         if not len(rows) or masks.moving[t].all():
             return None
@@ -48,16 +46,6 @@ class ClassNames:
         numbers = np.zeros(len(rows) + 1, np.uint8)
         numbers[shown] = [self._number_of(masks.label[rows[n - 1]]) for n in shown.tolist()]
         return cv2.imencode(".png", numbers[instance])[1]
-
-    def stacked(self, rows: Sequence[Array | None], height: int, width: int) -> Array | None:
-        """Return uint8 [K, H, W], 0 where nothing was detected; None if nothing was in any."""
-        if all(row is None for row in rows):
-            return None
-        out = np.zeros((len(rows), height, width), np.uint8)
-        for k, row in enumerate(rows):
-            if row is not None:
-                out[k] = cv2.imdecode(row, cv2.IMREAD_GRAYSCALE)
-        return out
 
     def _number_of(self, label: str) -> int:
         if label not in self._number and len(self._number) < MOST:

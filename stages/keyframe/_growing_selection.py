@@ -9,11 +9,6 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any
 
-import numpy as np
-
-from pipeline.contract import Array
-from pipeline.shared_memory import GrowingStack
-from stages._formats.packed_masks import unpacked
 from stages.keyframe._appearance import Appearance, is_familiar
 from stages.keyframe._candidate import CandidateFrame, thinned
 
@@ -65,7 +60,6 @@ class GrowingSelection:
         self._views: list[Appearance] = []
         self._new = self._closing = 0
         """Number of frames in a row that are new, and of familiar ones that may still be kept."""
-        self._images, self._masks = GrowingStack(), GrowingStack()
         self._passed_on = 0
         self._changed = False
         """Whether there are other keyframes than those passed on last."""
@@ -90,7 +84,7 @@ class GrowingSelection:
             ):
                 continue
             last = frame
-            view = Appearance(frame.image)
+            view = Appearance(frame)
             if len(self.frames) >= MANY * most and not self._adds_something(view):
                 continue
             if was_full:
@@ -116,22 +110,6 @@ class GrowingSelection:
             self._passed_on, self._changed = len(self.frames), False
         return due
 
-    def images(self) -> Array:
-        """Return the images of the keyframes, uint8 [K, H, W, 3], without copying earlier ones."""
-        return self._images.of(self.frames, lambda frame: frame.image)
-
-    def masks(self) -> Array | None:
-        """Return what moves in each keyframe in the same way, bool [K, H, W]; None if unknown."""
-        if all(frame.moving is None for frame in self.frames):
-            return None
-        height, width = self.frames[0].image.shape[:2]
-        nothing = np.zeros((height, width), np.bool_)
-
-        def mask(frame: CandidateFrame) -> Array:
-            return nothing if frame.moving is None else unpacked(frame.moving, height, width)
-
-        return self._masks.of(self.frames, mask)
-
     def snapshot(self, place: dict[CandidateFrame, int]) -> dict[str, Any]:
         """Return the state, with frames as numbers."""
         return {
@@ -147,7 +125,7 @@ class GrowingSelection:
     def restore(self, state: dict[str, Any], frames: list[CandidateFrame]) -> None:
         """Continue from a snapshot."""
         self.frames = [frames[n] for n in state["frames"]]
-        self._views = [Appearance(frame.image) for frame in self.frames]
+        self._views = [Appearance(frame) for frame in self.frames]
         self._last = None if state["last"] is None else frames[state["last"]]
         self._step, self.thinned, self.dropped = state["step"], state["thinned"], state["dropped"]
         self._passed_on, self._changed, self.full = state["updated"]

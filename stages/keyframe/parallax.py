@@ -16,7 +16,6 @@ from __future__ import annotations
 from typing import Any
 
 import cv2
-import numpy as np
 from pydantic import Field
 
 from pipeline.contract import (
@@ -29,14 +28,11 @@ from pipeline.contract import (
     Options,
     Overlay,
     Stage,
-    stack_known,
 )
 from pipeline.contract.places import DROPPED
+from stages.keyframe._assembly import Assembler
 from stages.keyframe._candidate import CandidateFrame, thinned
-from stages.keyframe._classes import ClassNames
 from stages.keyframe._growing_selection import GrowingSelection
-from stages.keyframe._masks import Overlays, excluded, invalid_of, row_of, stacked, union
-from stages.keyframe._tracks import PointTracks
 
 __all__ = ["Config", "Model"]
 
@@ -119,13 +115,9 @@ class Model(Stage[Config]):
         self._keyframes: list[CandidateFrame] = []
         self._candidates: list[CandidateFrame] = []
         self._all: list[CandidateFrame] = []
-        self._overlays = Overlays()
-        self._classes = ClassNames()
-        self._fixed: Array | None = None
+        self._assembler = Assembler(self.warn)
         self._fine = self.config.step * FINE
         self._seen = 0
-        self._metric = False
-        self._baseline_m: float | None = None
         self._shot = -1
         self._last_index = -1
         self._warned = False
@@ -150,8 +142,7 @@ class Model(Stage[Config]):
         Returns:
             The keyframes so far, if some are new and a later stage takes a place that grows.
         """
-        self._fixed = self._overlays.update(frames.shot, overlay)
-        self._metric, self._baseline_m = frames.metric, frames.baseline_m
+        self._assembler.begin_clip(frames, overlay)
         for t in range(len(frames.images)):
             if frames.index[t] <= self._last_index:
                 continue
@@ -165,7 +156,7 @@ class Model(Stage[Config]):
             self._shot = frames.shot
             self._last_index = int(frames.index[t])
             self._seen += 1
-            self._take(frames, t, row_of(masks, frames, t), self._classes.of(masks, frames, t))
+            self._take(self._assembler.frame(frames, t, masks))
             if self._seen > self.config.min_keyframes:
                 self._all = []
         if not self.context.grows:
@@ -182,7 +173,9 @@ class Model(Stage[Config]):
                 )
         if not self._growing.due():
             return None
-        return self._message(self._growing.frames, growing=True)
+        return self._assembler.keyframes(
+            self._growing.frames, growing=True, full=self._growing.full
+        )
 
     def finish(self) -> Keyframes:
         """Thin the keyframes, and return them."""
@@ -195,7 +188,7 @@ class Model(Stage[Config]):
         elif len(kept) < ENOUGH * self.config.min_keyframes:
             kept = self._thin_to_step()
         self.measure("keyframes_count", len(kept))
-        return self._message(kept, growing=False)
+        return self._assembler.keyframes(kept)
 
     def _take_growing(self, limit: int, delay_s: float = 0.0) -> None:
         """Choose among the new frames; warn when there are too many for the first time."""
@@ -215,39 +208,6 @@ class Model(Stage[Config]):
                 f"long way in one place, raise keyframe.{'max_keyframes and ' * given}max_memory_mb"
             )
 
-    def _ignored(self, kept: list[CandidateFrame]) -> Array | None:
-        """Return the pixels that do not show the scene, bool [K, H, W]; None if all do."""
-        size = kept[0].image.shape[:2]
-        invalid = stacked([frame.invalid for frame in kept], *size)
-        return union(invalid, self._overlays.masks([frame.shot for frame in kept], *size))
-
-    def _message(self, kept: list[CandidateFrame], *, growing: bool) -> Keyframes:
-        size = kept[0].image.shape[:2]
-        ignored = self._ignored(kept)
-        moving = [frame.moving for frame in kept]
-        masks = self._growing.masks() if growing else stacked(moving, *size)
-        return Keyframes(
-            images=self._growing.images() if growing else np.stack([f.image for f in kept]),
-            pts_ns=np.array([frame.pts_ns for frame in kept], np.int64),
-            index=np.array([frame.index for frame in kept], np.int64),
-            sharpness=np.array([frame.sharpness for frame in kept], np.float32),
-            shot=np.array([frame.shot for frame in kept], np.int32),
-            intrinsics=stack_known([frame.intrinsics for frame in kept], missing=np.nan),
-            T_world_camera=stack_known([frame.T_world_camera for frame in kept], missing=np.nan),
-            depth=_stacked([frame.depth for frame in kept]),
-            right=_stacked([frame.right for frame in kept]),
-            baseline_m=self._baseline_m,
-            metric=self._metric,
-            invalid=ignored,
-            camera=np.array([frame.camera for frame in kept], np.int32),
-            names=tuple(frame.name for frame in kept if frame.name),
-            masks=excluded(moving, masks, ignored, self.warn),
-            classes=self._classes.stacked([frame.classes for frame in kept], *size),
-            class_names=self._classes.names,
-            growing=growing,
-            full=growing and self._growing.full,
-        )
-
     def snapshot(self) -> dict[str, Any]:
         """Return the frames in memory, each once, and the position in the stream."""
         passed = self._growing.frames
@@ -260,12 +220,9 @@ class Model(Stage[Config]):
             "kept": [place[frame] for frame in self._keyframes],
             "candidates": [place[frame] for frame in self._candidates],
             "tracks": {str(place[frame]): frame.tracks.snapshot() for frame in followed},
-            "overlays": self._overlays.snapshot(),
-            "classes": list(self._classes.names),
+            **self._assembler.snapshot(),
             "fine": self._fine,
             "seen": self._seen,
-            "metric": self._metric,
-            "baseline_m": self._baseline_m,
             "shot": self._shot,
             "last_index": self._last_index,
             "growing": self._growing.snapshot(place),
@@ -280,10 +237,8 @@ class Model(Stage[Config]):
         self._all = [frames[n] for n in state["all"]]
         self._keyframes = [frames[n] for n in state["kept"]]
         self._candidates = [frames[n] for n in state["candidates"]]
-        self._overlays.restore(state["overlays"])
-        self._classes = ClassNames(state["classes"])
+        self._assembler.restore(state)
         self._fine, self._seen = state["fine"], state["seen"]
-        self._metric, self._baseline_m = state["metric"], state["baseline_m"]
         self._shot = state["shot"]
         self._last_index = state["last_index"]
         self._growing.restore(state["growing"], frames)
@@ -293,30 +248,8 @@ class Model(Stage[Config]):
         for frame in (*self._keyframes[-1:], *self._candidates):
             frame.tracks.follow(flow, confidence)
 
-    def _take(self, frames: Frames, t: int, moving: Array | None, classes: Array | None) -> None:
+    def _take(self, frame: CandidateFrame) -> None:
         """Process one new frame: it becomes a keyframe, a candidate, or neither."""
-        height, width = frames.images.shape[1:3]
-        frame = CandidateFrame(
-            image=frames.images[t],
-            pts_ns=int(frames.pts_ns[t]),
-            index=int(frames.index[t]),
-            sharpness=float(frames.sharpness[t]),
-            shot=frames.shot,
-            intrinsics=None if frames.intrinsics is None else frames.intrinsics[t],
-            T_world_camera=None if frames.T_world_camera is None else frames.T_world_camera[t],
-            moving=moving,
-            tracks=PointTracks(
-                height,
-                width,
-                union(self._fixed, None if frames.invalid is None else frames.invalid[t]),
-            ),
-            invalid=invalid_of(frames, t),
-            camera=0 if frames.camera is None else int(frames.camera[t]),
-            name=frames.names[t] if frames.names else "",
-            depth=None if frames.depth is None else frames.depth[t],
-            right=None if frames.right is None else frames.right[t],
-            classes=classes,
-        )
         if self._seen <= self.config.min_keyframes:
             self._all.append(frame.owned())
         if not self._keyframes or self._keyframes[-1].shot != frame.shot:
@@ -395,9 +328,3 @@ class Model(Stage[Config]):
                 return kept
             step *= 0.8
         return thinned(self._keyframes, self._fine)
-
-
-def _stacked(rows: list[Array | None]) -> Array | None:
-    """Stack arrays that every frame has; return None if any frame lacks one."""
-    known = [row for row in rows if row is not None]
-    return np.stack(known) if len(known) == len(rows) and known else None
