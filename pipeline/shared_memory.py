@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["GrowingStack", "SharedMemory", "anonymous_file", "zeros"]
+__all__ = ["LEAP", "GrowingStack", "SharedMemory", "anonymous_file", "zeros"]
 
 FIRST_ROOM, FIRST_BYTES = 256, 2**28
 """Most rows and bytes that are reserved at first. The system provides only what is written, whereas

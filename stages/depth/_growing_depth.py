@@ -10,7 +10,7 @@ import numpy.typing as npt
 
 from pipeline.contract import Views
 from pipeline.errors import PartNotMade
-from pipeline.shared_memory import GrowingStack
+from pipeline.shared_memory import LEAP, GrowingStack
 from stages._geometry.transforms import invert
 from stages.depth._align import anchors_of
 from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth
@@ -115,6 +115,10 @@ class GrowingDepth:
         }
         has_map = np.isin(index, list(self._maps))
         due = _urgent(~holds, has_map, late=late) if views.provisional else ~holds
+        stack = self._stack
+        if due.sum() >= LEAP:
+            # Such states are rare. A stack would hold a copy of each map until the next one.
+            stack, self._stack = GrowingStack(), GrowingStack()
         self._realign(views, has_map & ~due, cameras)
         if due.any():
             self._estimate_in_batches(views, due, cameras)
@@ -125,7 +129,7 @@ class GrowingDepth:
         self._cameras = {i: self._cameras[i] for i in self._maps}
         self._aligned = {i: self._aligned[i] for i in self._maps}
         unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
-        return self._stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
+        return stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
 
     def _change_place(self, index: set[int]) -> None:
         """Put aside the maps of a place that was left, and take up those of one that is back."""

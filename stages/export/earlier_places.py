@@ -91,9 +91,10 @@ class Model(Stage[Config]):
             self._join(Stretch.of(views, points), root)
 
     def finish(self) -> None:
-        """List the places that no finished one has replaced."""
+        """Join and list the places that no finished one has replaced."""
         folder = self.context.folder
         assert folder is not None, "exporters are opened with a run folder"
+        self._join_unfinished(folder)
         paths = [other.relative_to(folder).as_posix() for other in earlier_places(folder)]
         for path in paths:
             self.context.report(Artifact(path=path, kind="unfinished place"))
@@ -108,18 +109,29 @@ class Model(Stage[Config]):
 
     def _join(self, last: Stretch, root: Path) -> None:
         """Write the whole way that ends with a finished place, if it has several stretches."""
-        others = [Stretch.read(one) for one in earlier_places(root) if (one / TRAJECTORY).is_file()]
-        way = way_to(last, others)
+        way = way_to(last, list(_stretches(earlier_places(root)).values()))
         if len(way) == 1:
             return
         with publish_folder(self, JOINED, "whole way") as folder:
             write_joined(way, folder)
         start_s, end_s = last.time_us[[0, -1]] / 1e6
         self.warn(
-            f"the finished place shows only {start_s:.1f}-{end_s:.1f} s; {JOINED}/ holds cloud and "
-            f"trajectory from {way[-1].time_us[0] / 1e6:.1f} s on, of {len(way)} stretches between "
-            "which no loop is closed"
+            f"the finished place shows only {start_s:.1f}-{end_s:.1f} s; {_described(way, JOINED)}"
         )
+
+    def _join_unfinished(self, root: Path) -> None:
+        """Write each other way of several stretches, beside its last one."""
+        finished = [root / JOINED, *(root / PLACES).glob(f"[0-9]*/{JOINED}")]
+        done, left = list(_stretches(finished).values()), _stretches(earlier_places(root))
+        for place, last in sorted(left.items(), key=lambda item: -item[1].time_us[0]):
+            if any(last.time_us[0] in other.time_us for other in done):
+                continue
+            way = way_to(last, list(left.values()))
+            done += way
+            if len(way) > 1:
+                with replacing_folder(place / JOINED) as folder:
+                    write_joined(way, folder)
+                self.warn(_described(way, (place / JOINED).relative_to(root).as_posix()))
 
     def _prune(self, root: Path) -> None:
         """Remove a folder if there are too many: the oldest of the small ones, else the oldest."""
@@ -132,6 +144,19 @@ class Model(Stage[Config]):
         if not self._pruned:
             self._pruned = True
             self.warn(PRUNED.format(self.config.keep))
+
+
+def _stretches(folders: list[Path]) -> dict[Path, Stretch]:
+    """Read the folders that have a trajectory."""
+    return {one: Stretch.read(one) for one in folders if (one / TRAJECTORY).is_file()}
+
+
+def _described(way: list[Stretch], path: str) -> str:
+    start_s, end_s = way[-1].time_us[0] / 1e6, way[0].time_us[-1] / 1e6
+    return (
+        f"{path}/ holds cloud and trajectory of {start_s:.1f}-{end_s:.1f} s, from {len(way)} "
+        "stretches between which no loop is closed"
+    )
 
 
 def _keep(folder: Path, root: Path) -> None:

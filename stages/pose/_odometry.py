@@ -130,6 +130,7 @@ class Odometry(StructureFromMotion[C]):
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
             return self._views_so_far(keyframes)
+        self._undistorted = UndistortedKeyframes()
         if gaps := self._coverage.gaps:
             self.lost(f"the place at {gaps}", "its keyframes were dropped before it was made")
         self._grown_places = [
@@ -238,8 +239,10 @@ class Odometry(StructureFromMotion[C]):
                 until_s, why = keyframes.pts_ns[-1] / 1e9, verdict.reason(keyframes.pts_ns)
                 self.warn(f"the poses before {until_s:.1f} s are not reliable: {why}", lasting=True)
         self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
+        # Rare states are not worth a copy of all images in between.
+        undistorted = self._undistorted if exact else None
         views = views_from(
-            model, keyframes, scale="arbitrary", normalize=False, undistorted=self._undistorted
+            model, keyframes, scale="arbitrary", normalize=False, undistorted=undistorted
         )
         self._passed_on, count = views.index, len(views.index)
         if exact or archived:

@@ -112,6 +112,8 @@ def join_places(places: list[P], pairs: Array, join: Callable[[P, P], P | None])
 
 def select(keyframes: Keyframes, rows: Array) -> Keyframes:
     """Return the selected keyframes; `rows` is bool [K]."""
+    if rows.all():
+        return keyframes
     values: dict[str, Any] = {}
     for field in fields(keyframes):
         value = getattr(keyframes, field.name)

@@ -37,6 +37,8 @@ LEAST_RESIDUAL = 0.02
 """Two views of a surface never agree completely, even where a blur hides all noise."""
 POINTS_AT_ONCE = 512
 """Number of points that one thread aligns at a time."""
+SPARE_IMAGES = 128
+"""Number of smoothed images whose memory is kept when few are needed."""
 
 
 class SmoothedImages:
@@ -55,6 +57,8 @@ class SmoothedImages:
             ids: Image id i + 1 is image i.
             images: uint8 [K, H, W, 3].
         """
+        if len(self.gray) > max(SPARE_IMAGES, 4 * len(ids)):
+            self.gray, self._rows = np.empty((0, 0, 0), np.float32), {}
         if len(ids) > len(self.gray):
             larger = np.empty((2 * len(ids), *images.shape[1:3]), np.float32)
             if self._rows:

@@ -287,6 +287,18 @@ def test_all_views_of_an_archived_state_are_estimated_in_batches(
     assert estimator.asked == views.index.reshape(2, 5).tolist()
 
 
+def test_the_maps_of_a_rare_state_are_not_kept_twice(
+    views: Views, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_growing_depth, "LEAP", 6)
+    growing = GrowingDepth(Counter())
+    archived = dataclasses.replace(views, growing=True, archived=True)
+    rare, usual, again = (growing.update(archived) for _ in range(3))
+    np.testing.assert_array_equal(rare, usual)
+    assert not np.shares_memory(rare, usual)
+    assert np.shares_memory(usual, again)
+
+
 def test_a_late_place_estimates_every_other_new_view(views: Views) -> None:
     estimator = Counter()
     growing = GrowingDepth(estimator)

@@ -10,6 +10,7 @@ from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import rotation_from_wxyz
 from stages._rendering.scene import read_trajectory
 from stages.export._stretches import Stretch, way_to, write_joined
+from tests.support import results
 
 
 def stretch(start: int, end: int, world: float = 0.0) -> Stretch:
@@ -47,3 +48,19 @@ def test_other_places_and_poses_that_disagree_are_not_joined() -> None:
     bent[-1, 1, 3] = 1
     for other in (stretch(0, 10), stretch(12, 30), replace(before, T_world_camera=bent)):
         assert way_to(last, [other]) == [last]
+
+
+def test_each_way_that_ends_in_an_unfinished_place_is_joined_once(tmp_path: Path) -> None:
+    """The way from 50 s on ends in the finished place, and the stretch at 30 s is alone."""
+    for number, start in enumerate((0, 5, 10, 30, 50, 55), 1):
+        place = tmp_path / "places" / f"earlier-{number}"
+        place.mkdir(parents=True)
+        write_joined([stretch(start, start + 10, number / 10)], place)
+    (tmp_path / "joined").mkdir()
+    write_joined([stretch(50, 70)], tmp_path / "joined")
+    results.export("earlier_places", tmp_path, [])
+    (joined,) = tmp_path.glob("places/*/joined")
+    assert joined.parent.name == "earlier-3"
+    poses = read_trajectory(joined / "trajectory.tum")[1]
+    np.testing.assert_allclose(poses, stretch(0, 20, 0.3).T_world_camera, atol=1e-6)
+    assert len(read_ply(joined / "points.ply").xyz) == 2000
