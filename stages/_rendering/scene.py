@@ -15,7 +15,7 @@ from pipeline.errors import UsageError
 from stages._formats.ply_reader import Surface, read_ply
 from stages._geometry.transforms import rotation_from_wxyz
 
-__all__ = ["Cameras", "Scene", "read_cameras", "read_scene", "read_trajectory"]
+__all__ = ["Cameras", "Scene", "microseconds", "read_cameras", "read_scene", "read_trajectory"]
 
 FILE_BYTES = 64 << 20
 """Largest file that is read; a trajectory of an hour at 30 poses per second has 12 MB."""
@@ -114,6 +114,11 @@ def read_trajectory(path: Path) -> tuple[npt.NDArray[np.float64], npt.NDArray[np
         times.append(t)
         poses.append(T)
     return np.array(times), np.array(poses).reshape(-1, 4, 4)
+
+
+def microseconds(time_s: npt.NDArray[np.float64]) -> npt.NDArray[np.int64]:
+    """Return times [K] as integers that identify a camera in different trajectories."""
+    return np.round(1e6 * time_s).astype(np.int64)
 
 
 def _text(path: Path) -> str:

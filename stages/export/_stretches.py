@@ -18,7 +18,7 @@ from stages._formats.ply_reader import read_ply
 from stages._formats.ply_writer import write_ply_parts
 from stages._formats.tum_writer import write_tum
 from stages._geometry.transforms import align_cameras
-from stages._rendering.scene import read_trajectory
+from stages._rendering.scene import microseconds, read_trajectory
 
 __all__ = ["CLOUD", "TRAJECTORY", "Stretch", "way_to", "write_joined"]
 
@@ -52,7 +52,7 @@ class Stretch:
     @classmethod
     def of(cls, views: Views, points: Points | None) -> Self:
         """Return the stretch of a finished place."""
-        time_us = _microseconds(views.pts_ns / 1e9)
+        time_us = microseconds(views.pts_ns / 1e9)
         return cls(time_us=time_us, T_world_camera=views.T_world_camera, points=points)
 
     @classmethod
@@ -60,7 +60,7 @@ class Stretch:
         """Read the cameras in a folder."""
         time_s, poses = read_trajectory(folder / TRAJECTORY)
         points = folder / CLOUD if (folder / CLOUD).is_file() else None
-        return cls(time_us=_microseconds(time_s), T_world_camera=poses, points=points)
+        return cls(time_us=microseconds(time_s), T_world_camera=poses, points=points)
 
     def aligned(self, later: Stretch) -> Self | None:
         """Return it in the world of a later stretch; None unless that continues it."""
@@ -118,7 +118,3 @@ def _without_overlap(way: list[Stretch]) -> Iterator[Cloud]:
             new[near] = np.linalg.norm(aside, axis=1) > BESIDE * spacing
         yield xyz[new], normals[new], rgb[new]
         later = xyz
-
-
-def _microseconds(time_s: Array) -> Array:
-    return np.round(1e6 * time_s).astype(np.int64)

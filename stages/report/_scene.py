@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 import cv2
 import numpy as np
 import numpy.typing as npt
 
+from pipeline.contract.places import JOINED, earlier_places
 from pipeline.errors import UsageError, later
 from stages._formats.ply_reader import Surface, read_ply
 from stages._pages.facts import Facts
@@ -88,11 +90,19 @@ def place(
         layers |= {"cameras": [], "path": []}
     data = _scene_data(facts, scene, view, splats, min(most.points, len(xyz))) | objects
     still = _still(scene, view, splats, threads)
-    several = bool(further_places(facts.folder))
-    sections = [_viewer(scene, still, list(layers), notes, data, several=several)]
+    sections = [_viewer(scene, still, list(layers), notes, data, part=_part(facts.folder))]
     if scene.cameras is not None and len(scene.cameras.centers) > 1:
         sections.append(_map(facts, scene, scene.cameras))
     return sections, [embedded_json("scene", data), *(m for made in layers.values() for m in made)]
+
+
+def _part(folder: Path) -> str:
+    """Return which part of the video the run folder itself shows; empty if there is no other."""
+    if (folder / JOINED).is_dir():
+        return "The last stretch of a long way"
+    if further_places(folder):
+        return "The largest place"
+    return "One of several places" if earlier_places(folder) else ""
 
 
 def _thinned(kept: int, count: int, noun: str, file: str) -> list[str]:
@@ -174,7 +184,7 @@ def _viewer(
     notes: list[str],
     data: dict[str, Any],
     *,
-    several: bool,
+    part: str,
 ) -> Markup:
     count = 0 if scene.surface is None else len(scene.surface.xyz)
     cameras = 0 if scene.cameras is None else len(scene.cameras.centers)
@@ -216,8 +226,8 @@ def _viewer(
     )
     return tag(
         "section",
-        tag("h2", "The largest place" if several else "The place"),
-        tag("p", described(scene), class_="quiet") if several else None,
+        tag("h2", part or "The place"),
+        tag("p", described(scene), class_="quiet") if part else None,
         tag(
             "figure",
             tag("img", src=still, alt=said, width=STILL_SIZE[0], height=STILL_SIZE[1]),

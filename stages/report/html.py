@@ -15,7 +15,7 @@ from stages._pages.document import document
 from stages._pages.facts import Facts, read_facts
 from stages._pages.markup import Markup, tag
 from stages.report._overlay import overlay
-from stages.report._places import other_places
+from stages.report._places import earlier_parts, other_places
 from stages.report._previews import previews
 from stages.report._scene import ViewerLimits, place
 from stages.report._sections import failures, header, numbers, provenance, timings
@@ -89,6 +89,7 @@ class Model(Stage[Config]):
             *figures[:1],
             splats(facts, video_bytes, self.config.held_out),
             other_places(facts.folder),
+            earlier_parts(facts.folder),
             timeline(facts),
             previews(facts, video_bytes),
             overlay(facts),

@@ -161,6 +161,26 @@ def test_the_timeline_has_no_depth_long_after_the_last_keyframe(run_folder, tmp_
     assert sum(slot.get("title", "").startswith("No depth") for slot in page.all("span")) == 9
 
 
+def test_a_last_stretch_is_not_shown_as_the_whole(run_folder, tmp_path, monkeypatch):
+    """The first earlier place is part of the way; the second is not."""
+    folder = shutil.copytree(run_folder, tmp_path / "run")
+    for name in ("joined", "places/earlier-1", "places/earlier-2"):
+        shutil.copytree(run_folder, folder / name)
+    later = results.views(pts_ns=results.pts_of(6) + 9 * 10**9)
+    results.export("trajectory", folder / "places/earlier-2", [(later,)])
+    page = Page(report(folder, manifest()))
+    assert page.headings[1:3] == ["The last stretch of a long way", "Whole ways and earlier places"]
+    assert re.search(r"joined: 0:00\S* to \S+ · [\d\s]+points", page.text)
+    assert "places/earlier-2: 0:09" in page.text
+    assert "places/earlier-1" not in page.text
+
+    monkeypatch.setattr("stages.report._places.MOST_SHOWN", 1)
+    monkeypatch.setattr("stages.report._places.CLOUD_BYTES", 1)
+    text = Page(report(folder, manifest())).text
+    assert "Not shown: 1 more" in text
+    assert re.search(r"joined: 0:00\S* to \S+ · 6 cameras", text)
+
+
 def test_two_places_are_told_apart(run_folder, tmp_path):
     folder, later_ns = tmp_path / "run", 250_000_000
     shutil.copytree(run_folder, folder)
