@@ -442,7 +442,9 @@ class _StageRunner:
             self._deaths = 0
         process = self._process_places if several else self._process
         self._attempt(item, clip, lambda: process(arguments))
-        if Frames not in self._planned.link.ports.reads and not self._growing:
+        link = self._planned.link
+        finishes = link.stage.finish is not Stage.finish
+        if not (Frames in link.ports.reads or self._growing or finishes):
             # The stage has processed its whole stream, so it has ended, whatever follows.
             self._end_reported = True
             state = self._planned.state if self._stopped else "made"

@@ -33,6 +33,7 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
         done = here("run", video, "--out", out, *WORDS, *more)
         assert done.returncode == 0, done.stderr
         assert "joined/ holds" in stage(out, "export/earlier_places")["warnings"][0]
+        assert "without the final checks" in done.stderr, "a warning of `finish` is not printed"
         assert read_trajectory(out / "trajectory.tum")[0][0] > 0.9
         time_s, poses = read_trajectory(out / "joined" / "trajectory.tum")
         frames = np.round(FPS * time_s).astype(np.int64)
