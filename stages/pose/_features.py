@@ -8,12 +8,14 @@ number of features.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Self
 
 import cv2
 import numpy as np
 
 from pipeline.contract import Array
+from stages.pose._retrieval import visual_words
 
 __all__ = [
     "CONTRAST",
@@ -34,7 +36,7 @@ EDGE_RATIO = 10
 """Largest ratio of the principal curvatures at a keypoint; beyond it, that lies on an edge."""
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
+@dataclass(frozen=True, kw_only=True)
 class Features:
     """Features of one image, strongest first."""
 
@@ -45,6 +47,11 @@ class Features:
 
     def __len__(self) -> int:
         return len(self.xy)
+
+    @cached_property
+    def words(self) -> Array:
+        """Its `visual_words`, int32 [M]."""
+        return visual_words(self.descriptors)
 
     @classmethod
     def none(cls) -> Self:

@@ -13,6 +13,7 @@ import numpy as np
 from pipeline.contract import Array
 from stages.pose._features import Features, match
 from stages.pose._front_end import PairMatches, strongest
+from stages.pose._retrieval import most_similar
 
 __all__ = [
     "EPIPOLAR_PX",
@@ -29,7 +30,10 @@ COARSE_MATCHES = 10
 LOOPS = 2
 """Number of best distant partners per image."""
 MOST_COMPARED = 32
-"""Number of distant keyframes that each new one of a growing place is compared with."""
+"""Largest number of distant keyframes that each new one of a growing place is compared with."""
+RETRIEVED, BEHIND = 8, 16
+"""Number of those that are retrieved in a larger place, and of the newest keyframes that are not:
+these look alike without being a loop."""
 MIN_INLIERS = 15
 """COLMAP's default: fewer verified matches of a pair are considered chance."""
 EPIPOLAR_PX = 2.0
@@ -85,18 +89,28 @@ def choose_pairs(
 def pairs_with_earlier(
     features: list[Features], rows: list[int], *, overlap: int
 ) -> list[tuple[int, int]]:
-    """Return the pairs of new keyframes as `choose_pairs` does, in constant time for each."""
+    """Return the pairs of new keyframes as `choose_pairs` does, with few comparisons for each."""
     few, pairs = strongest(features), []
     for row in rows:
         first = max(row - overlap, 0)
-        # Neighbors look alike, so not all of them need to be compared.
-        far = range(0, first, max(2, -(-first // MOST_COMPARED)))
+        far = _distant_candidates(features, row, first)
         alike = {i: len(match(few[i], few[row])) for i in far}
         best = sorted(alike, key=lambda i: -alike[i])[:LOOPS]
         gaps = {row - 2**k for k in range(12)} & set(far)
         distant = [i for i in gaps.union(best) if alike[i] >= COARSE_MATCHES]
         pairs += [(i, row) for i in (*range(first, row), *distant)]
     return pairs
+
+
+def _distant_candidates(features: list[Features], row: int, end: int) -> list[int]:
+    """Return the keyframes before `end` that are worth a quick match with a new one."""
+    # Neighbors look alike, so not all of them need to be compared.
+    spread = range(0, end, max(2, -(-end // MOST_COMPARED)))
+    if spread.step == 2:
+        return list(spread)
+    older = [one.words for one in features[: min(row - BEHIND, end)]]
+    retrieved = most_similar(features[row].words, older, RETRIEVED)
+    return retrieved + [i for i in spread if i >= len(older)]
 
 
 def verify(
