@@ -1,7 +1,6 @@
 """Poses of keyframes that arrive while the video runs, against rendered truth."""
 
 from dataclasses import replace
-from functools import partial
 
 import numpy as np
 import pytest
@@ -10,7 +9,6 @@ from pipeline.contract import Context, Event, Keyframes, Loss, Progress, Views
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import invert
 from stages.pose import odometry
-from stages.pose._initialization import repair_beginning
 from stages.pose._places import select
 from stages.pose._static_camera import static_share
 from tests.stages.pose.test_pose import keyframes as keyframes_with
@@ -175,7 +173,9 @@ def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframe
 
 
 @pytest.mark.slow
-def test_a_wrong_beginning_is_mapped_again(film: Truth, keyframes: Keyframes) -> None:
+def test_a_wrong_beginning_is_mapped_again(
+    film: Truth, keyframes: Keyframes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     stage, some = odometry.Model(odometry.Config(features=800)), so_far(keyframes, 11)
     stage.open(Context())
     stage.process(some)
@@ -187,5 +187,8 @@ def test_a_wrong_beginning_is_mapped_again(film: Truth, keyframes: Keyframes) ->
         image.frame.rig_from_world = pose
     truth = film.T_world_camera[place.rows]
     assert trajectory_error(invert(place.T_camera_world), truth).percent > 1
-    repair_beginning(place, models.pairs, partial(models._begun, some))
+    # As in a local minimum, which no adjustment leaves.
+    monkeypatch.setattr(models, "_refine", lambda *_: None)
+    monkeypatch.setattr(place, "converge", lambda *_, **__: None)
+    models.refined(place.model, some)
     assert trajectory_error(invert(place.T_camera_world), truth).percent < 0.3
