@@ -20,10 +20,12 @@ __all__ = ["QUICK", "GrowingDepth", "select_views"]
 
 QUICK = Effort(
     sweep_px=320,
-    sweep_step_px=2.6,
+    sweep_step_px=2.3,
     sweep_reach=0.7,
     adjacent=True,
     unseen_cost=55,
+    rounds=((4,), (2,)),
+    by_images=True,
     plane_points=3000,
     confirmed=1,
     tolerance=1.5,

@@ -25,6 +25,7 @@ from stages.depth._planar import smooth_planes
 from stages.depth._refine import SUPPORT, expected_error, refine, trust
 from stages.depth._rig import Rig
 from stages.depth._scene_planes import continued, find_planes
+from stages.depth._selection import best_matching, sides_of_edges
 from stages.depth._sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
 
 __all__ = ["Effort", "Estimates", "PhotometricDepth", "PhotometricOptions"]
@@ -36,10 +37,10 @@ WORKING_PX = 320
 PLANES = 64
 SWEEP_NEIGHBORS = 4
 """Number of neighbors used in the sweep, the expensive half; the refinement uses all."""
-ROUNDS = (5, 5), (4, 4)
-"""Radii in px of the refinement's windows, each followed by smoothing: before and after the views
-are compared. Measured on five growing places: with one each, F-scores at 5 cm that are .005 to .02
-lower, in an eighth less time."""
+CHOICE_NEIGHBORS = 3
+"""Number of neighbors that decide between maps. Measured on four films: six are no better."""
+EDGE_PX = 2
+"""Distance by which they may move an edge; with 3 or 4, noise on flat surfaces outweighs the gain."""
 SMOOTH_PX = 4
 LAST_RADIUS = 5
 CERTAIN = 3
@@ -82,6 +83,12 @@ class Effort:
     unseen_cost: int = WORST
     """Cost of the sweep in a neighbor that does not see a point. With a lower one, what a single
     neighbor sees gets its depth as well."""
+    rounds: tuple[tuple[int, ...], tuple[int, ...]] = (5, 5), (4, 4)
+    """Radii in px of the refinement's windows, each followed by smoothing: before and after the
+    views are compared."""
+    by_images: bool = False
+    """Whether the images decide, pixel by pixel, where an edge is and where a plane of the scene
+    ends. Otherwise edges only follow the colors, and a plane goes on while windows match on it."""
     plane_points: int = 15_000
     """Number of points that the planes of the scene are found with."""
     confirmed: int = 2
@@ -219,6 +226,8 @@ class PhotometricDepth:
 
         def one(i: int, near: Map, confirmed: Map, sure: Map) -> Map:
             plane = continued(rig, i, planes, near, sure, scale)
+            if self._effort.by_images:
+                plane[confirmed & matcher.contradicted(i, plane, near)] = 0
             evidence = matcher.evidence(i, np.where(plane > 0, plane, near))
             on_plane = (plane > 0) & (evidence[SUPPORT] >= LEAST_SUPPORT)
             good = on_plane | confirmed
@@ -278,14 +287,29 @@ class _Matcher:
         enlarge(cv2.medianBlur(swept, 3), ratio, SURFACE_STEP, near)
         near = follow_colors(near, self._colors[i])
         near = smooth_planes(near, np.ones_like(near), SMOOTH_PX)
-        return self._refined(i, neighbors, near, ROUNDS[0])
+        return self._refined(i, neighbors, near, effort.rounds[0])
 
     def second(self, i: int, near: Map, others: Map) -> Map:
         """Return a better estimate of view i, given those of all views."""
         if not near.all():
             return near
-        near = self._refined(i, self.neighbors[i], self.agreed(i, near, others), ROUNDS[1])
-        return follow_colors(near, self._colors[i])
+        effort = self._effort
+        near = self._refined(i, self.neighbors[i], self.agreed(i, near, others), effort.rounds[1])
+        if not effort.by_images:
+            return follow_colors(near, self._colors[i])
+        return cv2.medianBlur(self._best(i, [near, *sides_of_edges(near, EDGE_PX)]), 3)
+
+    def contradicted(self, i: int, plane: Map, near: Map) -> npt.NDArray[np.bool_]:
+        """Return where the images match better on `near` than on a `plane`, which is 0 for none.
+
+        Beyond a corner, windows on the plane of the wall before it still match well enough.
+        """
+        best = self._best(i, [np.where(plane > 0, plane, near), near])
+        return cv2.medianBlur((best != plane).view(np.uint8), 5) > 0
+
+    def _best(self, i: int, maps: list[Map]) -> Map:
+        neighbors = self.neighbors[i][:CHOICE_NEIGHBORS]
+        return best_matching(self.rig, i, neighbors, maps, self._gray, self._colors[i], self.scale)
 
     def agreed(self, i: int, near: Map, others: Map) -> Map:
         """Return the depth of view i on which most of its neighbors agree."""

@@ -25,7 +25,7 @@ from stages._kernels.simd import (
 )
 from stages.depth._rig import Rig
 
-__all__ = ["SUPPORT", "expected_error", "refine", "trust"]
+__all__ = ["SUPPORT", "expected_error", "refine", "trust", "warp"]
 
 Map = npt.NDArray[np.float32]
 
@@ -66,7 +66,7 @@ def refine(
     warped = np.empty((len(near), 4, near.shape[1]), np.float32)
     for j in neighbors:
         A, b = (x.astype(np.float32) for x in rig.relative(i, j, scale))
-        _warp(image, gray[j], A, b, near, warped)
+        warp(image, gray[j], A, b, near, warped)
         _compare(warped, spread, radius, evidence)
     out = np.empty_like(near)
     _step(near, evidence, out)
@@ -89,7 +89,7 @@ def trust(evidence: Map) -> Map:
 
 
 @kernel()
-def _warp(image, other, A, b, near, out):
+def warp(image, other, A, b, near, out):
     """Compare the view with another one, warped to it through the inverse depths `near`.
 
     Fills `out` [H, 4, W]: 1 inside the other image, difference, gradient, and the squared motion in

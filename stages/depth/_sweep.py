@@ -13,6 +13,7 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
+from pipeline.contract import Array
 from stages._kernels.simd import (
     LANES,
     SHORT_LANES,
@@ -22,7 +23,6 @@ from stages._kernels.simd import (
     kernel,
     load,
     ramp,
-    smallest,
     store,
     where,
 )
@@ -45,24 +45,24 @@ STEP_COST, JUMP_COST = 40, 200
 """Semi-global penalties for a change by one plane and by more, on the scale of WORST. Measured
 against 12 and 60: a bowl with little texture keeps a seventh more pixels, a room loses none."""
 UNREACHABLE = np.int16(4000)
-"""Cost of a path through a plane that does not exist; eight of them fit into an int16."""
+"""Cost of a path through a plane that does not exist."""
 
 
 def _costs(image, others, A, b, planes, unseen=WORST) -> npt.NDArray[np.uint8]:
-    """Return the mean of the two lowest costs of the `others`, [H, W, D].
+    """Return the mean of the two lowest costs of the `others`, [D, H, W].
 
     `image` [H, W] and `others` [N, H, W] are gray, float32; A [N, 3, 3] and b [N, 3] map from the
-    view to the others; `planes` are inverse depths. D is their number, rounded up to whole vectors.
-    As everywhere in this file, the outermost pixels are repeated beyond the edges.
+    view to the others; `planes` [D] are inverse depths. As everywhere in this file, the outermost
+    pixels are repeated beyond the edges.
     """
     mean, square = (
         cv2.blur(values, (SIDE, SIDE), borderType=cv2.BORDER_REPLICATE)
         for values in (image, image * image)
     )
     windows = np.stack([mean, AREA * (square - mean * mean) + FLAT])
-    cost = np.zeros((len(planes) + -len(planes) % SHORT_LANES, *image.shape), np.uint8)
+    cost = np.empty((len(planes), *image.shape), np.uint8)
     _correlate(image, windows, others, A, b, planes, np.float32(unseen), cost)
-    return cv2.transpose(cost.reshape(len(cost), -1)).reshape(*image.shape, -1)
+    return cost
 
 
 @kernel()
@@ -148,64 +148,93 @@ def _compare(image, windows, warped, unseen, lowest):
             store(min(cost, best), lowest, 0, y, x)
 
 
-@kernel()
-def _aggregate(cost, count, image, total):
-    """Add the path costs along eight directions to `total` int16 [H, W, D], in two passes.
+def _aggregate(cost: npt.NDArray[np.uint8], image: Array) -> npt.NDArray[np.int16]:
+    """Return the sum of the path costs along eight directions, [D, H, W] as the `cost`.
 
-    Only the first `count` planes exist; the others get a total that is above all of theirs.
+    Paths that cross the rows are independent within a row, so a vector holds several of them. Those
+    along the rows are found in the transposed image.
     """
-    rows, columns, planes = cost.shape
-    unused = np.zeros(planes, np.int16)
-    unused[count:] = UNREACHABLE
-    # Paths are kept for this row and the last one, with a margin on all sides.
-    paths = np.empty((2, 4, columns + 2, planes + 2), np.int16)
-    floors = np.empty((2, 4, columns + 2), np.int16)
+    turned = _transposed(cost)
+    total = np.zeros(turned.shape, np.int16)
+    _add_paths(turned, cv2.transpose(image), 0, total)
+    total = _transposed(total)
+    _add_paths(cost, image, 1, total)
+    return total
+
+
+def _transposed(volume: Array) -> Array:
+    """Return a volume [D, H, W] as [D, W, H]; numpy takes several times as long."""
+    count, rows, columns = volume.shape
+    out = np.empty((count, columns, rows), volume.dtype)
+    for plane, turned in zip(volume, out, strict=True):
+        cv2.transpose(plane, turned)
+    return out
+
+
+@kernel()
+def _add_paths(cost, image, slant, total):
+    """Add the costs of the paths down and up the image to `total` int16 [D, H, W].
+
+    With a `slant` of 1, also those of the diagonal paths.
+    """
+    planes, rows, columns = cost.shape
+    # Paths are kept for this row and the last one. They begin with 0 beside the image.
+    paths = np.empty((2, 3, planes + 1, columns + 2 + SHORT_LANES), np.int16)
+    floors = np.empty((2, 3, columns + 2 + SHORT_LANES), np.int16)
+    jumps = np.zeros(columns + SHORT_LANES, np.int16)
     for ahead in (1, -1):
-        paths[:] = UNREACHABLE
-        floors[:] = UNREACHABLE
+        paths[:], floors[:] = 0, 0
+        paths[:, :, planes] = UNREACHABLE
         for row in range(rows):
             y, new = row if ahead > 0 else rows - 1 - row, row % 2
-            # From the left, upper left, above and upper right; mirrored in the second pass.
-            for way, (dx, dy) in enumerate(((1, 0), (1, 1), (0, 1), (-1, 1))):
-                last, above = new ^ dy, image[min(max(y - ahead * dy, 0), rows - 1)]
-                before, after, here = paths[last, way], paths[new, way], image[y]
-                floor_before, floor_after = floors[last, way], floors[new, way]
-                costs, totals = cost[y], total[y]
-                for column in range(columns):
-                    x, source = column if ahead > 0 else columns - 1 - column, column + 1 - dx
-                    # A jump is cheaper across an edge of the image.
-                    edge = abs(here[x] - above[min(max(x - ahead * dx, 0), columns - 1)])
-                    jump = max(int(JUMP_COST * 8 / (8 + edge)), STEP_COST + 6)
-                    floor, least = floor_before[source], full(UNREACHABLE)
-                    for d in range(0, planes, SHORT_LANES):
-                        step = min(load(before, source, d), load(before, source, d + 2)) + STEP_COST
-                        path = min(min(load(before, source, d + 1), step) - floor, jump)
-                        path = max(path + load(costs, x, d), load(unused, d))
-                        store(path, after, column + 1, d + 1)
-                        store(load(totals, x, d) + path, totals, x, d)
-                        least = min(least, path)
-                    floor_after[column + 1] = smallest(least)
+            here, above = image[y], image[min(max(y - ahead, 0), rows - 1)]
+            for way in range(1 - slant, 2 + slant):
+                start = 1 if way == 0 else 0
+                _jump_costs(here[start:], above[start + way - 1 :], jumps[start:])
+                before, after = paths[1 - new, way], paths[new, way]
+                for x in range(0, columns, SHORT_LANES):
+                    floor, jump = load(floors, 1 - new, way, x + way), load(jumps, x)
+                    least = lower = full(UNREACHABLE)
+                    same = load(before, 0, x + way)
+                    for d in range(planes):
+                        higher = load(before, d + 1, x + way)
+                        path = min(min(same, min(lower, higher) + STEP_COST) - floor, jump)
+                        path += load(cost, d, y, x)
+                        store(path, after, d, x + 1)
+                        store(load(total, d, y, x) + path, total, d, y, x)
+                        least, lower, same = min(least, path), same, higher
+                    store(least, floors, new, way, x + 1)
+                after[:planes, columns + 1], floors[new, way, columns + 1] = 0, 0
+
+
+@kernel()
+def _jump_costs(here, before, out):
+    """Fill `out` int16 with the penalty for a jump between pixels: less across an edge."""
+    for x in range(min(len(here), len(before))):
+        out[x] = max(np.int32(JUMP_COST * 8 / (8 + abs(here[x] - before[x]))), STEP_COST + 6)
 
 
 @kernel()
 def _pick(total, cost, planes, max_cost, out):
     """Fill `out` float32 [H, W] with the inverse depth of lowest cost; 0 above `max_cost`."""
-    rows, columns, padded = total.shape
-    numbers = np.arange(padded).astype(np.int16)
+    count, rows, columns = total.shape
+    numbers = np.empty(columns, np.int16)
     for y in range(rows):
+        for x in range(0, columns, SHORT_LANES):
+            least, at = load(total, 0, y, x), full(np.int16(0))
+            for d in range(1, count):
+                some = load(total, d, y, x)
+                least, at = min(some, least), where(some < least, d, at)
+            store(at, numbers, x)
         for x in range(columns):
-            least, at = load(total, y, x, 0), load(numbers, 0)
-            for d in range(SHORT_LANES, padded, SHORT_LANES):
-                some = load(total, y, x, d)
-                least, at = min(some, least), where(some < least, load(numbers, d), at)
-            best = smallest(where(least <= smallest(least), at, padded))
+            best = numbers[x]
             near = planes[best]
-            if 0 < best < len(planes) - 1:
-                left, here, right = total[y, x, best - 1], total[y, x, best], total[y, x, best + 1]
+            if 0 < best < count - 1:
+                left, here, right = total[best - 1, y, x], total[best, y, x], total[best + 1, y, x]
                 bend = left - 2 * here + right
                 if bend > 0:
                     near += 0.5 * (left - right) / bend * (planes[1] - planes[0])
-            out[y, x] = 0 if cost[y, x, best] > max_cost else near
+            out[y, x] = 0 if cost[best, y, x] > max_cost else near
 
 
 def shrink(image: npt.NDArray[np.uint8], size: tuple[int, int]) -> npt.NDArray[np.float32]:
@@ -272,10 +301,8 @@ def sweep(
     # Gray values centered at zero keep the sums small, and so their differences accurate.
     others = np.stack([small[j] for j in neighbors]) - np.float32(128)
     cost = _costs(image - np.float32(128), others, A, b, steps, unseen_cost)
-    total = np.zeros(cost.shape, np.int16)
-    _aggregate(cost, count, image, total)
     out = np.empty(image.shape, np.float32)
-    _pick(total, cost, steps, max_cost, out)
+    _pick(_aggregate(cost, image), cost, steps, max_cost, out)
     return out
 
 

@@ -33,7 +33,7 @@ class Config(PhotometricOptions):
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 11
+    version: ClassVar[int] = 12
 
     @classmethod
     def compile_kernels(cls) -> None:

@@ -113,26 +113,24 @@ def test_dark_and_light_colors_are_followed_alike() -> None:
     assert np.array_equal(found, follow_colors(near, 255 - colors))
 
 
-@pytest.mark.parametrize("count", [5, 16, 21])
-def test_path_costs_are_those_of_the_definition(count: int) -> None:
+@pytest.mark.parametrize(("count", "rows", "columns"), [(5, 6, 7), (16, 17, 32), (21, 16, 35)])
+def test_path_costs_are_those_of_the_definition(count: int, rows: int, columns: int) -> None:
     """Hirschmueller 2008, eq. 13 and 14."""
     rng = np.random.default_rng(count)
-    cost = rng.integers(WORST, size=(6, 7, count + -count % 16), dtype=np.uint8)
-    image = 12 * rng.random((6, 7), np.float32)
-    expected = np.zeros((6, 7, count), int)
+    cost = rng.integers(WORST, size=(rows, columns, count), dtype=np.uint8)
+    image = 12 * rng.random((rows, columns), np.float32)
+    expected = np.zeros(cost.shape, int)
     for dy, dx in set(itertools.product((-1, 0, 1), repeat=2)) - {(0, 0)}:
-        path = cost[..., :count].astype(int)
-        for y, x in itertools.product(range(6)[:: dy or 1], range(7)[:: dx or 1]):
-            if y - dy in range(6) and x - dx in range(7):
+        path = cost.astype(int)
+        for y, x in itertools.product(range(rows)[:: dy or 1], range(columns)[:: dx or 1]):
+            if y - dy in range(rows) and x - dx in range(columns):
                 before = path[y - dy, x - dx] - path[y - dy, x - dx].min()
                 beside = np.pad(before, 1, constant_values=9999) + STEP_COST
                 jump = int(JUMP_COST * 8 / (8 + abs(image[y, x] - image[y - dy, x - dx])))
                 path[y, x] += np.min([before, beside[:-2], beside[2:]], axis=0).clip(max=jump)
         expected += path
-    total = np.zeros(cost.shape, np.int16)
-    _aggregate(cost, count, image, total)
-    assert np.array_equal(total[..., :count], expected)
-    assert (total[..., count:] > expected.max()).all()
+    total = _aggregate(cost.transpose(2, 0, 1).copy(), image)
+    assert np.array_equal(total.transpose(1, 2, 0), expected)
 
 
 def true_maps(truth: Truth) -> np.ndarray:
@@ -223,11 +221,11 @@ def test_correlation_against_opencv() -> None:
             ncc = float(cv2.matchTemplate(c, a, cv2.TM_CCOEFF_NORMED)[0, 0])
             # 2 gray levels of noise are added to both variances; rounding to 1/127.
             spread = 1 + 4 / float(min(a.var(), c.var()))
-            assert cost[y, x, plane] == pytest.approx(
+            assert cost[plane, y, x] == pytest.approx(
                 min(WORST * (1 - ncc), WORST), abs=WORST * (spread - 1) + 1
             )
-    assert np.median(cost[5:-5, 5:-8, 1]) < 20
-    assert np.median(cost[5:-5, 5:-8, 0]) > 60
+    assert np.median(cost[1, 5:-5, 5:-8]) < 20
+    assert np.median(cost[0, 5:-5, 5:-8]) > 60
 
 
 def test_enlarge_keeps_steps_sharp() -> None:
