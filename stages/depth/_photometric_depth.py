@@ -40,7 +40,7 @@ SWEEP_NEIGHBORS = 4
 CHOICE_NEIGHBORS = 3
 """Number of neighbors that decide between maps. Measured on four films: six are no better."""
 EDGE_PX = 2
-"""Distance by which they may move an edge; with 3 or 4, noise on flat surfaces outweighs the gain."""
+"""Distance by which they may move an edge, px. With 3 or 4, flat surfaces get noisier."""
 SMOOTH_PX = 4
 LAST_RADIUS = 5
 CERTAIN = 3

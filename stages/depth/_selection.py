@@ -86,12 +86,8 @@ def best_matching(
 def _exposure(warped: Map) -> Map:
     """Return the smooth part [H, W] of the differences of a warped view, from every other pixel."""
     rows, _, columns = warped.shape
-    inside, difference = (
-        cv2.blur(
-            np.clip(warped[::2, k, ::2], -MOST_EXPOSURE, MOST_EXPOSURE), [EXPOSURE_PX // 2] * 2
-        )
-        for k in range(2)
-    )
+    some = np.clip(warped[::2, :2, ::2], -MOST_EXPOSURE, MOST_EXPOSURE)
+    inside, difference = (cv2.blur(some[:, k], [EXPOSURE_PX // 2] * 2) for k in range(2))
     return cv2.resize(difference / (inside + 1e-3), (columns, rows))
 
 

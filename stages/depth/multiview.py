@@ -10,6 +10,7 @@ without texture stay unknown.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import ClassVar
 
 import cv2
@@ -40,7 +41,9 @@ class Model(Stage[Config]):
         """Compile the kernels on a small scene."""
         model = cls(Config())
         model.open(Context())
-        model.process(textured_plane()[0])
+        views, _ = textured_plane()
+        # These need all the kernels that the others do, and more.
+        model.process(replace(views, incremental=True))
 
     def open(self, context: Context) -> None:
         """Set the number of threads."""
