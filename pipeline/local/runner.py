@@ -81,6 +81,8 @@ enough: Linux moves a waiting thread at once only to a core that runs nothing. M
 cores: in a tenth of the time, the splats had one while the place waited for the other."""
 MANY_PAUSES = 75
 """Number of pauses (15 s in total) after which a warning is logged."""
+BEHIND_S = 5.0
+"""Time for one state of the place, while the next waits, from which a warning is logged."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
@@ -103,6 +105,8 @@ class LocalRunner:
     """What waits for the last part."""
     _pauses: int = 0
     """Number of times that the splats had to pause."""
+    _fell_behind: bool = False
+    """Whether the place was ever `BEHIND_S` behind the camera."""
     _finished_at: float = math.inf
     """When the finished place of a camera reached the splats (`time.monotonic`, s)."""
 
@@ -257,6 +261,15 @@ class LocalRunner:
     def _delay_s(self) -> float:
         return max((part.delay_s for part in self._place), default=0.0)
 
+    def _warn_if_behind(self) -> None:
+        if not self._fell_behind and self._delay_s() > BEHIND_S:
+            self._fell_behind = True
+            log.warning(
+                "the place is more than %g s behind the camera; it catches up when the camera "
+                "moves more slowly or rests; more cores or a lower decode.max_side help",
+                BEHIND_S,
+            )
+
     def report_of(self, planned: PlannedStage) -> Callable[[Event], None]:
         """Return the receiver of a stage's events."""
 
@@ -288,6 +301,7 @@ class LocalRunner:
                 for frames in self._clips(child, live=decode.link.stage.live):
                     sample.meter.items += len(frames.images) - frames.overlap
                     decode.meter.items = sample.meter.items
+                    self._warn_if_behind()
                     yield {Frames: frames}
                     total = self.probe.duration_s if self.probe else None
                     self.listener.on_position(float(frames.pts_ns[-1]) / 1e9, total)

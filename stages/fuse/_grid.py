@@ -101,6 +101,9 @@ class Grid:
             before = self._integrated.get(index)
             if before is not None and not before.lacks(depth, row):
                 continue
+            if views.provisional and np.isnan(_some(depth, row)).all():
+                # Its map comes later, and a late place has many such views.
+                continue
             z = _usable(views, depth, row, farthest)
             known = z > 0
             if before is not None:

@@ -227,11 +227,13 @@ class GrowingModels:
                 for place in self._places
             ],
             "tried": [*astuple(self._attempts), self._tried_join_at],
+            "twins": self.twins,
         }
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot, as soon as its keyframes arrive again."""
         self._snapshot = state
+        self.twins = None if state["twins"] is None else tuple(state["twins"])
 
     def _restore(self, state: dict[str, Any], keyframes: Keyframes) -> None:
         if not np.isin(state["index"], keyframes.index).all():

@@ -98,6 +98,22 @@ def test_splats_pause_while_a_late_place_needs_the_cores(
     assert (splat["state"], splat["losses"]) == ("made", [])
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("delay_s", "warnings"), [(1.0, 0), (20.0, 1)])
+def test_a_place_that_falls_behind_is_reported_once(
+    delay_s: float,
+    warnings: int,
+    short_film: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    monkeypatch.setattr(Prefetch, "delay_s", delay_s)
+    words = ("splat.model=scripted", f"splat.calls={tmp_path / 'calls.txt'}", "splat.passes=1")
+    splat_stage(short_film, tmp_path, *words)
+    assert caplog.text.count("behind the camera") == warnings
+
+
 def test_events_do_not_end_the_training_on_a_state() -> None:
     """Nor do the splats of several places, which are final, ask for more."""
     sent, state = queue.Queue[Any](), {Views: "growing"}

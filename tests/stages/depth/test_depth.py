@@ -194,6 +194,19 @@ def test_depth_of_a_growing_place_is_that_of_the_whole(views: Views) -> None:
     assert np.mean(np.abs(depth / whole - 1)[both] < 0.02) > 0.95
 
 
+def test_a_plane_ends_where_the_images_contradict_it(
+    views: Views, truck: Truth, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whole windows still match on a plane that is 3 % off; stripes of it cannot be realigned."""
+
+    def too_near(rig: object, i: int, planes: object, near: np.ndarray, *_: object) -> np.ndarray:
+        return near * np.float32(1.03) * (np.arange(near.shape[1]) % 80 < 40)
+
+    monkeypatch.setattr("stages.depth._photometric_depth.continued", too_near)
+    depth, _ = made("multiview", dataclasses.replace(views, incremental=True))
+    assert compared(depth.depth, views, truck).abs_rel < 0.008
+
+
 class Counter:
     """Estimator that fills each map with the number of the call."""
 

@@ -14,6 +14,7 @@ from stages.depth._planar import smooth_planes
 from stages.depth._refine import SUPPORT, expected_error, refine
 from stages.depth._rig import Rig, choose_neighbors
 from stages.depth._scene_planes import continued, find_planes
+from stages.depth._selection import best_matching, sides_of_edges
 from stages.depth._sweep import JUMP_COST, STEP_COST, WORST, _aggregate, _costs, enlarge
 from tests.support.posed import posed_views
 from tests.support.scenes import Truth, alone
@@ -160,6 +161,34 @@ def test_neighbors_outvote_a_mistake(truth: Truth, rig: Rig) -> None:
     assert (error < 0.02).mean() > 0.95
     alone = consensus(rig, 1, [], wrong, near, 1.0)
     assert np.allclose(alone, wrong)
+
+
+def test_the_images_restore_a_part_of_blurred_edges(truth: Truth, rig: Rig) -> None:
+    true = true_maps(truth)[1]
+    blurred = cv2.blur(true, (5, 5))
+    maps = [blurred, *sides_of_edges(blurred, 2)]
+    found = best_matching(rig, 1, [0, 2], maps, gray_images(truth), truth.images[10], 1.0)
+    before, after = (np.abs(near / true - 1) > 0.03 for near in (blurred, found))
+    assert after[before].mean() < 0.7
+    assert after[~before].mean() < 0.025
+
+
+@pytest.mark.parametrize("brighter", [0, 25])
+def test_the_map_that_matches_is_chosen(truth: Truth, rig: Rig, brighter: int) -> None:
+    """Also if the neighbors have another exposure."""
+    true, gray = true_maps(truth)[1], gray_images(truth)
+    gray[0], gray[2] = gray[0] + brighter, gray[2] - brighter
+    maps = [true * np.float32(1.2), true]
+    found = best_matching(rig, 1, [0, 2], maps, gray, truth.images[10], 1.0)
+    assert np.mean(found == true) > 0.9
+
+
+@pytest.mark.parametrize("neighbors", [[], [0, 2]])
+def test_the_first_map_stays_without_evidence(truth: Truth, rig: Rig, neighbors: list[int]) -> None:
+    true = true_maps(truth)[1]
+    maps, plain = [true * np.float32(1.2), true], [np.full_like(true, 90)] * 3
+    found = best_matching(rig, 1, neighbors, maps, plain, truth.images[10], 1.0)
+    assert np.mean(found == maps[0]) > 0.95
 
 
 def test_a_wall_continues_where_its_depth_is_unsure(truth: Truth, rig: Rig) -> None:

@@ -135,6 +135,10 @@ def test_equal_rooms_in_a_row_are_no_loop(
     (warning,) = (one for one in events if isinstance(one, Warn))
     assert "look the same" in warning.text
     assert warning.lasting
+    restarted = odometry.Model(stage.config)
+    restarted.open(Context())
+    restarted.restore(stage.snapshot())
+    assert restarted._models.twins == stage._models.twins, "it would be reported again"
 
 
 @pytest.mark.slow

@@ -1,0 +1,127 @@
+"""The surfaces of a growing place on a machine that always keeps up.
+
+    python -m benchmarks.live_replay [--only NAME ...] [--depth estimated|shared|true] [OPTION ...]
+
+`benchmarks.live` measures delays, which mostly show the speed of the machine. Here the stages of
+preset live get the same films clip by clip, and each cloud counts as written `DELAY_S` after the
+last frame of its clip. What is then late or missing is so for lack of depth, not of time.
+
+With `--depth true`, the keyframes get their rendered depth; with `shared`, only at points that
+another keyframe shows too. The second is the limit of any method that matches these keyframes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import time
+from collections.abc import Iterator
+from functools import cache
+from typing import Any
+
+from pipeline.native_threads import SETTINGS
+
+# As in the command, before the libraries load.
+os.environ |= {**SETTINGS, **os.environ}
+
+import numpy as np
+
+from benchmarks.live import LAST_S
+from benchmarks.live_films import Filmed, filmed
+from benchmarks.live_score import GRACE_S, surface_delays
+from pipeline.config import load
+from pipeline.contract import Array, Context, DepthMaps, Source, Views
+from pipeline.contract.stage import find
+from pipeline.worker.allocator import keep_freed
+from stages._geometry.transforms import align_cameras
+from stages.depth._consistency import count_agreement
+from stages.depth._growing_depth import BESIDE
+from stages.depth._rig import Rig
+from tests.support.scenes import Similarity, cloud_score
+from tests.support.scenes.live import FILMS
+
+DELAY_S = 1.0
+STEPS = ("decode", "sample", "flow", "overlay", "segment", "keyframe", "pose", "depth", "fuse")
+SAME = 0.03
+"""Relative difference of depth up to which two keyframes show the same point."""
+
+
+def opened(film: Filmed, words: list[str]) -> dict[str, Any]:
+    """Return the stages of preset live up to the surface, by step."""
+    stages = {}
+    for one in load(preset="live", overrides=words, uri=str(film.path)).choices:
+        if one.step in STEPS:
+            stages[one.step] = find(one.step, one.model)(one.options)
+            stages[one.step].open(Context(threads=1, grows=True))
+    return stages
+
+
+def states(film: Filmed, stages: dict[str, Any]) -> Iterator[tuple[float, Views]]:
+    """Yield each state of the poses, with the time of the last frame of its clip, s."""
+    uri = str(film.path)
+    reader = stages["decode"].process(Source(uri=uri, shown=uri, name=film.name))
+    for frames in stages["sample"].process(reader):
+        motion = stages["flow"].process(frames)
+        overlay = stages["overlay"].process(frames, motion)
+        masks = stages["segment"].process(frames, motion, overlay)
+        keyframes = stages["keyframe"].process(frames, motion, masks, overlay)
+        if keyframes is not None and (views := stages["pose"].process(keyframes)) is not None:
+            yield float(frames.pts_ns[-1]) / 1e9, views
+    reader.close()
+
+
+def shared(views: Views, depth: Array) -> Array:
+    """Return true depth [K, H, W] with NaN at the points that no view nearby shows."""
+    rig, near = Rig.of(views), np.nan_to_num(1 / depth)
+    votes, seen = np.empty(depth.shape[1:], np.int16), np.zeros(depth.shape, np.bool_)
+    for i in range(len(depth)):
+        for j in {*range(max(i - BESIDE, 0), min(i + BESIDE + 1, len(depth)))} - {i}:
+            count_agreement(near[i], near[j : j + 1], *rig.relatives(i, [j]), SAME, votes)
+            seen[i] |= votes > 0
+    return np.where(seen, depth, np.float32(np.nan))
+
+
+def measure(name: str, kind: str, words: list[str]) -> list[float]:
+    """Return the cells of a film's row."""
+    film, scene = filmed(name), FILMS[name](640)
+    stages, true = opened(film, words), cache(lambda frame: scene.depth(frame))
+    clouds, cpu_s, count = list[tuple[float, Array]](), 0.0, 0
+    for at_s, views in states(film, stages):
+        scale, R, t = align_cameras(views.T_world_camera, film.T_world_camera[views.index])
+        if kind == "estimated":
+            start_s = time.process_time()
+            depth = stages["depth"].process(views)
+            cpu_s += time.process_time() - start_s
+        else:
+            maps = (np.stack([true(i) for i in views.index.tolist()]) / scale).astype(np.float32)
+            depth = DepthMaps(depth=maps if kind == "true" else shared(views, maps))
+        xyz = stages["fuse"].process(views, depth).xyz.astype(np.float64)
+        clouds.append((at_s + DELAY_S, Similarity(scale=scale, R=R, t=t)(xyz)))
+        count = len(views.index)
+    seconds = float(film.pts_s[-1]) - LAST_S
+    late_s = surface_delays(film, scene.scene.solids, clouds, seconds)
+    in_time, never = np.sum(late_s <= GRACE_S), np.isinf(late_s).sum()
+    score = cloud_score(clouds[-1][1], film.surface[film.first_s <= seconds], 0.05)
+    counts = [in_time, len(late_s) - in_time - never, never]
+    return [*counts, score.precision, score.f, 1000 * cpu_s / count]
+
+
+def main() -> None:
+    keep_freed()
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("words", nargs="*", metavar="OPTION", help="such as depth.neighbors=4")
+    parser.add_argument("--only", nargs="+", choices=list(FILMS), default=list(FILMS))
+    parser.add_argument("--depth", choices=("estimated", "shared", "true"), default="estimated")
+    options = parser.parse_args()
+    print("| film | in time | late | never | precision | F | CPU ms of depth a keyframe |")
+    print("|---" * 7 + "|")
+    row = "| {} | {:.0f} | {:.0f} | {:.0f} | {:.3f} | {:.3f} | {:.0f} |"
+    results = []
+    for name in options.only:
+        results.append(measure(name, options.depth, options.words))
+        print(row.format(name, *results[-1]), flush=True)
+    print(row.format("all", *np.sum(results, axis=0)[:3], *np.mean(results, axis=0)[3:]))
+
+
+if __name__ == "__main__":
+    main()
