@@ -7,7 +7,7 @@ preset live get the same films clip by clip, and each cloud counts as written `D
 last frame of its clip. What is then late or missing is so for lack of depth, not of time.
 
 With `--depth true`, the keyframes get their rendered depth; with `shared`, only at points that
-another keyframe shows too. The second is the limit of any method that matches these keyframes.
+a keyframe nearby shows too. The second is what perfect matching of these keyframes would give.
 """
 
 from __future__ import annotations

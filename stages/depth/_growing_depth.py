@@ -35,8 +35,8 @@ QUICK = Effort(
 5 cm that are .006 higher than 240 px with steps of 1.4 px, in a tenth more time. With this
 tolerance and rim, 76 of 878 surfaces are late or missing instead of 105, at a precision of .90
 instead of .91.
-With `by_images` and these rounds, 55 instead of 71 of 940 surfaces are late or missing in
-`benchmarks.live_replay`, and precision and F-score are .02 higher.
+With `by_images` and these rounds, 57 instead of 68 of 1020 surfaces are late or missing in
+`benchmarks.live_replay`, at a precision of .93 instead of .91.
 With few neighbors, one that agrees is enough: means over all states of .79, .76 and .71 instead of
 .76, .75 and .71. With an `unseen_cost` of 45 to 80, F-scores of six films are .001 to .007
 higher. The adjacent views in the sweep give the F-scores of the best four within .006, in a fifth
