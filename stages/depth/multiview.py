@@ -42,7 +42,7 @@ class Model(Stage[Config]):
         model = cls(Config())
         model.open(Context())
         views, _ = textured_plane()
-        # These need all the kernels that the others do, and more.
+        # Incremental views use every kernel, a finished place only some.
         model.process(replace(views, incremental=True))
 
     def open(self, context: Context) -> None:
