@@ -20,6 +20,7 @@ the types it declares. A step may be left out; steps that then lack an input are
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -46,7 +47,19 @@ from pipeline.errors import UsageError
 if TYPE_CHECKING:
     from pipeline.chain import Choice
 
-__all__ = ["EXPORT", "HEAD", "NAMES", "ORDER", "REPORT", "STREAM_LEVEL", "Chain", "Link", "wire"]
+__all__ = [
+    "EXPORT",
+    "HEAD",
+    "NAMES",
+    "ORDER",
+    "PARTS",
+    "REPORT",
+    "STREAM_LEVEL",
+    "Chain",
+    "Link",
+    "sections",
+    "wire",
+]
 
 EXPORT, REPORT = "export", "report"
 HEAD = ("decode", "sample")
@@ -140,6 +153,22 @@ class Chain:
         """Return the earlier links whose outputs `link` reads."""
         earlier = self.links[: self.links.index(link)]
         return tuple(other for other in earlier if set(other.ports.makes) & set(link.ports.reads))
+
+
+def sections(links: Sequence[Link]) -> list[list[int]]:
+    """Return the positions of the links of the reconstruction, in groups that work side by side.
+
+    While a place grows, poses of the next keyframes are estimated beside the depth of the last
+    ones, and the surface of those before. Otherwise there is at most one group.
+    """
+    grows = any(link.stage.grows for link in links if link.part == 1)
+    groups: list[list[int]] = [[]]
+    for position, link in enumerate(links):
+        if link.part == 1:
+            groups[-1].append(position)
+            if grows and {Views, DepthMaps} & set(link.ports.makes):
+                groups.append([])
+    return [group for group in groups if group]
 
 
 def wire(choices: tuple[Choice, ...]) -> Chain:

@@ -396,6 +396,12 @@ def _validated(config: type[AnyOptions], values: Mapping[str, Any], where: str) 
 
 HEAD_DEADLINE_S = 120.0
 """Time without a response after which the decoder counts as hung."""
+BEHIND_S = 5.0
+"""Time for one state of a camera's place, while the next waits, from which a warning is logged."""
+BEHIND_WARNING = (
+    f"the place is more than {BEHIND_S:g} s behind the camera; it catches up when the camera moves "
+    "more slowly or rests; more cores or a lower decode.max_side help"
+)
 SPLAT_PATIENCE_S = 10.0
 """Time that the finished place of a camera waits for the splats of an earlier state. They train
 only on idle cores, and would take many minutes while other programs leave none."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from pipeline.chain import PARTS
-from pipeline.contract import Actions, Keyframes, Splats, Tracks
+from pipeline.contract import Actions, Keyframes, Splats, Tracks, Views
 from pipeline.local.prefetch import Prefetch
 
 __all__ = [
@@ -18,6 +18,7 @@ __all__ = [
     "close_items",
     "is_events",
     "is_growing",
+    "is_provisional",
     "only",
     "repeated",
 ]
@@ -82,9 +83,14 @@ def after_first(items: Items, call: Callable[[], object]) -> Items:
 
 
 def is_growing(item: Messages) -> bool:
-    """Return whether a later item will hold everything that this one does."""
+    """Return whether an item is a state of a growing place, and nothing else."""
     growing = any(getattr(message, "growing", False) for message in item.values())
     return growing and item.keys() <= {Keyframes, *PARTS}
+
+
+def is_provisional(item: Messages) -> bool:
+    """Return whether a later item will hold everything that this one does."""
+    return is_growing(item) and not getattr(item.get(Views), "archived", False)
 
 
 def is_events(item: Messages) -> bool:

@@ -15,12 +15,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from pipeline.chain import HEAD, STREAM_LEVEL
-from pipeline.config import HEAD_DEADLINE_S, SPLAT_PATIENCE_S, RunOptions
+from pipeline.chain import HEAD, STREAM_LEVEL, sections
+from pipeline.config import BEHIND_S, BEHIND_WARNING, HEAD_DEADLINE_S, SPLAT_PATIENCE_S, RunOptions
 from pipeline.contract import (
     Actions,
     Context,
-    DepthMaps,
     Event,
     Frames,
     Keyframes,
@@ -47,6 +46,7 @@ from pipeline.local.items import (
     close_items,
     is_events,
     is_growing,
+    is_provisional,
     only,
     repeated,
 )
@@ -81,8 +81,6 @@ enough: Linux moves a waiting thread at once only to a core that runs nothing. M
 cores: in a tenth of the time, the splats had one while the place waited for the other."""
 MANY_PAUSES = 75
 """Number of pauses (15 s in total) after which a warning is logged."""
-BEHIND_S = 5.0
-"""Time for one state of the place, while the next waits, from which a warning is logged."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Pauses of a stage that fails again and again while the place grows; each doubles the last."""
@@ -133,7 +131,8 @@ class LocalRunner:
             items = only(items, wanted, growing=self.live or len(later) > 1)
             if self.live and len(later) == 1:
                 items = self._noting_the_end(items)
-            replaced, small = (is_growing, is_events) if self.live else (None, None)
+            outdated = is_provisional if len(later) > 1 else is_growing
+            replaced, small = (outdated, is_events) if self.live else (None, None)
             items = Prefetch(items, 1, "place", replaced=replaced, small=small, niceness=niceness)
             if len(later) > 1:
                 # Splats take all the time that is left.
@@ -164,21 +163,10 @@ class LocalRunner:
         return all(kinds <= EVENTS for kinds in reads if kinds & EVENTS)
 
     def _parts(self, body: list[PlannedStage]) -> list[list[PlannedStage]]:
-        """Return the parts of the chain, each of which may lag behind the one before.
-
-        While a place grows, poses of the next keyframes are estimated beside the depth of the last
-        ones, and the surface of those before.
-        """
-        events, place, splats = ([p for p in body if p.link.part == part] for part in range(3))
-        cuts = [0]
-        if any(planned.link.stage.grows for planned in place):
-            makes = (Views, DepthMaps)
-            cuts += [
-                n + 1 for n, p in enumerate(place) if any(k in p.link.ports.makes for k in makes)
-            ]
-        ends = [*cuts[1:], len(place)]
-        parts = [place[start:end] for start, end in zip(cuts, ends, strict=True)]
-        return [events, *(part for part in parts if part), splats]
+        """Return the parts of the chain, each of which may lag behind the one before."""
+        events, splats = ([p for p in body if p.link.part == part] for part in (0, 2))
+        place = sections([planned.link for planned in body])
+        return [events, *([body[n] for n in section] for section in place), splats]
 
     def _chain(
         self, planned_stages: list[PlannedStage], items: Items, runners: dict[str, _StageRunner]
@@ -264,11 +252,7 @@ class LocalRunner:
     def _warn_if_behind(self) -> None:
         if not self._fell_behind and self._delay_s() > BEHIND_S:
             self._fell_behind = True
-            log.warning(
-                "the place is more than %g s behind the camera; it catches up when the camera "
-                "moves more slowly or rests; more cores or a lower decode.max_side help",
-                BEHIND_S,
-            )
+            log.warning(BEHIND_WARNING)
 
     def report_of(self, planned: PlannedStage) -> Callable[[Event], None]:
         """Return the receiver of a stage's events."""

@@ -1,25 +1,31 @@
 """A place that grows: its states on their way through the reconstruction, beside the clips.
 
 While the stream runs, a stage may return a state of the place with a clip: messages that hold the
-whole place as known so far. A state passes through the stages of the reconstruction one after the
-other, then through those of the splats. Each of these two parts of the chain works on one state,
-while another may wait. For a camera a newer one replaces it, so there are at most four states,
-whatever the delay, and no clip waits for them. While none waits, splats receive the last one again,
-as long as they improve. For a file all are reconstructed, in order, so that the result does not
-depend on the speed of the workers; splats are trained once, at the end.
+whole place as known so far. A state passes through the parts of the chain one after the other: the
+`sections` of the reconstruction (poses, depth, surface), then the splats. Each part works on one
+state, while another may wait. For a camera a newer one replaces it, so there are at most two states
+a part, whatever the delay, and no clip waits for them; only `archived` ones are kept. While none
+waits, splats receive the last one again, as long as they improve. For a file all are reconstructed,
+in order, so that the result does not depend on the speed of the workers; splats are trained once,
+at the end.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from pipeline.chain import PARTS, sections
+from pipeline.config import BEHIND_S, BEHIND_WARNING
 from pipeline.scheduling.decisions import Decision, Ready, Release
 from pipeline.scheduling.tasks import Outputs, StageState, StreamInfo, Task, WorkItem
-from pipeline.worker import MessageRef
+from pipeline.worker import MessageRef, Processed
 
 __all__ = ["GrowingPlace", "grows"]
+
+log = logging.getLogger(__name__)
 
 
 def grows(stages: Iterable[StageState]) -> bool:
@@ -28,24 +34,37 @@ def grows(stages: Iterable[StageState]) -> bool:
 
 
 @dataclass(eq=False)
+class _State:
+    """The place as it was known at one time."""
+
+    messages: Outputs = field(default_factory=Outputs)
+    archived: bool = False
+    """Whether later states may lack its views, so that none replaces it before the splats."""
+
+
+@dataclass(eq=False)
 class _Part:
     """A part of the chain, and the state that it works on."""
 
     stages: tuple[StageState, ...]
-    waiting: deque[Outputs] = field(default_factory=deque[Outputs])
+    waiting: deque[_State] = field(default_factory=deque[_State])
     """States that it has not begun."""
-    messages: Outputs = field(default_factory=Outputs)
-    """The state that it works on; empty for none."""
+    state: _State = field(default_factory=_State)
+    """The state that it works on; without messages for none."""
     left: deque[StageState] = field(default_factory=deque[StageState])
     """Stages that have not received this state."""
     task: Task | None = None
     repeats: bool = False
     """Whether this state passes through the stages again, unless another one waits by then."""
+    seconds: float = 0.0
+    """Time that the stages have taken for this state."""
+    delay_s: float = 0.0
+    """Time that they took for the last one, if the next one waited then."""
 
     @property
     def idle(self) -> bool:
         """Whether there is nothing to do."""
-        return not (self.messages or self.waiting)
+        return not (self.state.messages or self.waiting)
 
 
 class GrowingPlace:
@@ -57,19 +76,29 @@ class GrowingPlace:
         """See `StreamGraph` for the arguments."""
         self.info = info
         self._decisions = decisions
-        self._reconstruction, self._splats = (
-            _Part(tuple(s for s in stages if s.runs and s.planned.link.part == part))
-            for part in (1, 2)
-        )
+        running = [stage for stage in stages if stage.runs]
+        self._reconstruction = [
+            _Part(tuple(running[n] for n in section))
+            for section in sections([stage.planned.link for stage in running])
+        ]
+        self._splats = _Part(tuple(stage for stage in running if stage.planned.link.part == 2))
+        self._parts = [*self._reconstruction, self._splats]
         self._newest = -1
         """Number of the clip that the newest state came with."""
         self._tasks = 0
-        self._ended = False
+        self._ended = self._fell_behind = False
 
     @property
     def behind(self) -> bool:
         """Whether the source must wait for the reconstruction; a camera cannot."""
-        return not self.info.live and bool(self._reconstruction.waiting)
+        return not self.info.live and any(part.waiting for part in self._reconstruction)
+
+    @property
+    def delay_s(self) -> float:
+        """See `Context.delay_s`; always 0 for a file."""
+        if self._ended or not self.info.live:
+            return 0.0
+        return max((part.delay_s for part in self._reconstruction), default=0.0)
 
     def add(self, item: WorkItem, messages: Outputs) -> None:
         """Add the state that a stage returned with a clip."""
@@ -78,7 +107,7 @@ class GrowingPlace:
             self._release(messages)
             return
         self._newest = item.number
-        self._enter(self._reconstruction, messages)
+        self._enter(self._parts[0], _State(messages))
 
     def done(self, task: Task, outputs: Outputs) -> None:
         """Add what a stage made of a state, and pass it on."""
@@ -86,46 +115,47 @@ class GrowingPlace:
         if part is None:
             self._release(outputs)
             return
-        part.task = None
-        self._release({kind: part.messages.pop(kind, None) for kind in outputs})
-        part.messages |= outputs
-        needed = self._needed(part)
-        unneeded = part.messages.keys() - needed
-        self._release({kind: part.messages.pop(kind) for kind in unneeded})
+        part.task, messages = None, part.state.messages
+        self._release({kind: messages.pop(kind, None) for kind in outputs})
+        messages |= outputs
+        self._release({kind: messages.pop(kind) for kind in messages.keys() - self._needed(part)})
+        if not messages:
+            self._leave(part)
         self._advance(part)
 
-    def repeat(self, task: Task) -> None:
-        """Note that the state of a task is worth another pass; call it before `done`."""
+    def record(self, task: Task, outcome: Processed, seconds: float) -> None:
+        """Record what a stage said about a state, and how long it took; call it before `done`."""
         part = self._part_of(task)
-        if part is not None and not self._ended:
-            part.repeats = True
+        if part is not None:
+            part.repeats |= outcome.improving and not self._ended
+            part.state.archived |= outcome.archived
+            part.seconds += seconds
 
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
         part = self._part_of(task)
         if part is not None:
-            part.left.clear()
-            part.task, part.repeats = None, False
-            self._release(part.messages)
-            part.messages = {}
+            self._release(part.state.messages)
+            part.task, part.state = None, _State()
+            self._leave(part)
             self._advance(part)
 
     def leave_out(self, stage: StageState) -> None:
         """Continue without a stage that has been given up."""
-        for part in (self._reconstruction, self._splats):
+        for part in self._parts:
             if part.task is not None and part.task.stage is stage:
                 self.done(part.task, {})
 
     def feeds(self, stage: StageState) -> bool:
         """Return whether a stage makes the states."""
-        return any(consumer in self._reconstruction.stages for consumer in stage.consumers)
+        return any(set(part.stages) & set(stage.consumers) for part in self._reconstruction)
 
     def may_end(self) -> bool:
         """Return whether the last message about the place may be made now.
 
         The newest state reaches the files first: refining the finished place takes longer.
         """
-        if not self._reconstruction.idle:
+        if not all(part.idle for part in self._reconstruction):
             return False
         self.close()
         return True
@@ -133,38 +163,37 @@ class GrowingPlace:
     def close(self) -> None:
         """Drop all states, except for the arguments of tasks that run."""
         self._ended = True
-        for part in (self._reconstruction, self._splats):
+        for part in self._parts:
             while part.waiting:
-                self._release(part.waiting.popleft())
+                self._release(part.waiting.popleft().messages)
             part.left.clear()
             part.repeats = False
 
     def abandon(self) -> list[MessageRef]:
         """Return all messages that are still held, after the stream has ended."""
-        parts = (self._reconstruction, self._splats)
-        held = [messages for part in parts for messages in (part.messages, *part.waiting)]
-        for part in parts:
-            part.messages, part.task = {}, None
+        held = [state.messages for part in self._parts for state in (part.state, *part.waiting)]
+        for part in self._parts:
+            part.state, part.task = _State(), None
             part.waiting.clear()
         return [message for messages in held for message in messages.values() if message]
 
     # ------------------------------------------------------------------------------------------
 
     def _part_of(self, task: Task) -> _Part | None:
-        parts = (self._reconstruction, self._splats)
-        return next((part for part in parts if part.task is task), None)
+        return next((part for part in self._parts if part.task is task), None)
 
-    def _enter(self, part: _Part, messages: Outputs) -> None:
-        while self.info.live and part.waiting:
-            self._release(part.waiting.pop())
-        part.waiting.append(messages)
+    def _enter(self, part: _Part, state: _State) -> None:
+        outdated = part.waiting and (part is self._splats or not part.waiting[-1].archived)
+        if self.info.live and outdated:
+            self._release(part.waiting.pop().messages)
+        part.waiting.append(state)
         self._advance(part)
 
     def _advance(self, part: _Part) -> None:
         """Offer the next task, unless one is under way."""
         while part.task is None and not part.idle:
-            if not part.messages:
-                part.messages, part.left = part.waiting.popleft(), deque(part.stages)
+            if not part.state.messages:
+                part.state, part.left = part.waiting.popleft(), deque(part.stages)
             elif part.left:
                 self._offer(part, part.left.popleft())
             elif part.repeats and not part.waiting:
@@ -173,7 +202,7 @@ class GrowingPlace:
                 self._leave(part)
 
     def _offer(self, part: _Part, stage: StageState) -> None:
-        taken = None if stage.stopped else stage.planned.link.ports.take(part.messages)
+        taken = None if stage.stopped else stage.planned.link.ports.take(part.state.messages)
         if taken is not None:
             stage.opened = True
             self._tasks += 1
@@ -181,18 +210,28 @@ class GrowingPlace:
             self._decisions.append(Ready(part.task))
 
     def _leave(self, part: _Part) -> None:
-        """Pass a state on to the splats."""
-        messages, part.messages, part.repeats = part.messages, {}, False
-        if part is self._reconstruction and self._needed(part):
-            self._enter(self._splats, messages)
+        """End the work on a state, and pass it on if anything was made of it."""
+        state, part.state, part.repeats = part.state, _State(), False
+        part.left.clear()
+        part.delay_s, part.seconds = part.seconds if part.waiting else 0.0, 0.0
+        if self.delay_s > BEHIND_S and not self._fell_behind:
+            self._fell_behind = True
+            log.warning("%s: %s", self.info.name, BEHIND_WARNING)
+        later = self._after(part)
+        if later and state.messages.keys() & PARTS.keys() & self._needed(part):
+            self._enter(later[0], state)
         else:
-            self._release(messages)
+            self._release(state.messages)
+
+    def _after(self, part: _Part) -> list[_Part]:
+        """Return the parts that a state reaches after one."""
+        parts = self._parts if self.info.live else self._reconstruction
+        return [] if self._ended or part is self._splats else parts[parts.index(part) + 1 :]
 
     def _needed(self, part: _Part) -> set[type]:
         """Return the types of message that later stages read."""
         later = list(part.stages if part.repeats else part.left)
-        if part is self._reconstruction and self.info.live and not self._ended:
-            later += self._splats.stages
+        later += [stage for other in self._after(part) for stage in other.stages]
         return {kind for stage in later for kind in stage.planned.link.ports.reads}
 
     def _release(self, messages: Outputs) -> None:

@@ -1,8 +1,8 @@
 """Which pool serves which stage: pools of one stream, and pools that all streams share.
 
 Stateless stages are shared; the decoder with its sampler, each stream-scoped stage, and all
-exporters together have one worker per stream. So have the stages that reconstruct a growing place,
-since they keep what they computed for it. Used by both the Ray runner and the simulator.
+exporters together have one worker per stream. So have the sections that reconstruct a growing
+place, since they keep what they computed for it. Used by the Ray runner and the simulator.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
-from pipeline.chain import EXPORT, Link
+from pipeline.chain import EXPORT, Link, sections
 from pipeline.config import HEAD_DEADLINE_S, RunOptions
 from pipeline.contract import Resources
 from pipeline.scheduling.dataflow import Dataflow, StageState
@@ -77,6 +77,7 @@ def assign_pools(
     place_sink = sink(of_place) if of_place else sink_pool
     pools: dict[int, WorkerPool] = {0: head}
     place: WorkerPool | None = None
+    firsts = {first for first, *_ in sections([n.planned.link for n in dataflow.stages])}
     for stage in dataflow.stages[1:]:
         link = stage.planned.link
         if stage.kind == "stateful" and link.step == EXPORT:
@@ -93,9 +94,9 @@ def assign_pools(
                 deadline_s=options.deadline_s,
             )
         elif growing and stage.kind == "whole_stream":
-            # A state passes through them one after the other, so they can share a process, except
-            # for those whose libraries need their own.
-            if place is None or link.stage.isolated:
+            # A state passes through the stages of a section one after the other, so they can share
+            # a process, except for those whose libraries need their own.
+            if place is None or stage.index in firsts or link.stage.isolated:
                 place = WorkerPool(
                     name=stage.name,
                     kind="place",

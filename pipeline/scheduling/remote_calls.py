@@ -51,11 +51,18 @@ def request_of(task: Task, location: RunLocation) -> Request:
                 place=task.place,
                 sequence=task.sequence,
                 safe=task.safe,
+                delay_s=task.delay_s,
             )
         case "grow":
             # Every state holds the whole place, so the newest snapshot on disk is enough.
-            place = task.place
-            return ProcessItem(**about, messages=messages, place=place, safe=place, growing=True)
+            return ProcessItem(
+                **about,
+                messages=messages,
+                place=task.place,
+                safe=task.place,
+                growing=True,
+                delay_s=task.delay_s,
+            )
         case "finish":
             return FinishStream(**about, sequence=task.sequence)
         case "persist":

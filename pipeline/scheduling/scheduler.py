@@ -335,8 +335,7 @@ class Scheduler:
             if isinstance(outcome, Processed):
                 if outcome.snapshot_saved:
                     stage.snapshot = task.place + 1
-                if outcome.improving:
-                    dataflow.growing.repeat(task)
+                dataflow.growing.record(task, outcome, result.seconds)
             dataflow.grown(task, outputs)
         else:
             self._count(task, result, again=again)

@@ -183,6 +183,8 @@ class Task:
     """Tasks of kind `report`: content of the manifest."""
     safe: int = 0
     """Clip up to which all work is on disk, when the task was sent."""
+    delay_s: float = 0.0
+    """Delay of the stream's growing place when the task was sent."""
     serial: int = 0
     """Position in the order of submission."""
 

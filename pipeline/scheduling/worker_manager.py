@@ -130,7 +130,7 @@ class WorkerManager:
         stream = self.stream_of(task.stream)
         if task.kind not in ("persist", "load", "redecode"):
             stream.hooks.on_sent(task.stage)
-        task.safe = stream.dataflow.safe
+        task.safe, task.delay_s = stream.dataflow.safe, stream.dataflow.growing.delay_s
         self.backend.send(worker, task)
         self._warm(stream, task)
 

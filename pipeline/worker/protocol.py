@@ -161,6 +161,8 @@ class ProcessItem(_Addressed):
     growing: bool = False
     """Whether the messages are a state of a growing place, which a later one replaces; `place` is
     then its number."""
+    delay_s: float = 0.0
+    """See `Context.delay_s`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -250,6 +252,8 @@ class Processed:
     """Whether a snapshot of the stage's state after this call is on disk."""
     growing: bool = False
     """Whether the results are a state of a growing place."""
+    archived: bool = False
+    """Whether later states may lack its views, see `Views.archived`."""
     improving: bool = False
     """Whether the same state would give better results next time, see `Splats.improving`."""
 

@@ -83,6 +83,8 @@ class StageHost:
         self._event_logs: dict[str, EventLog] = {}
         self._growing: set[str] = set()
         """Stages whose last call was about a state of a growing place."""
+        self._delay_s = 0.0
+        """Of the last request, if the stages belong to a single stream."""
         self._sequence: dict[str, int] = {}
         """Stage name to the number of requests received."""
         self._folders: dict[str, RunFolder | None] = {}
@@ -116,7 +118,7 @@ class StageHost:
                 stage = find(spec.step, spec.model)(config)
                 self._stages[name], self._specs[name] = stage, spec
                 self._meters[name] = Meter()
-                own = replace(context, report=self._reporter(name))
+                own = replace(context, report=self._reporter(name), delay_s=lambda: self._delay_s)
                 folder = location.run_folder() if location else None
                 if location is not None and folder is not None:
                     own = replace(own, folder=folder.path, scratch=folder.scratch(name))
@@ -222,12 +224,14 @@ class StageHost:
                 return messages, Processed(
                     snapshot_saved=self._own and self._save(request),
                     growing=any(getattr(message, "growing", False) for message in messages),
+                    archived=any(getattr(message, "archived", False) for message in messages),
                     improving=any(getattr(message, "improving", False) for message in messages),
                 )
 
     def _begin_call(self, request: ProcessItem) -> None:
         meter = self._meters[request.stage]
         meter.items += 1
+        self._delay_s = request.delay_s if self._own else 0.0
         if request.stage in self._growing:
             # Only what is reported about the latest state of a place counts.
             meter.forget_reports()

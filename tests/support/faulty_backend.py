@@ -299,7 +299,9 @@ class FaultyBackend:
         for ref, array in zip(refs, fresh, strict=True):
             array.flags.writeable = False
             self.objects[ref] = array
-        return self._result(reply, refs, given)
+        result = self._result(reply, refs, given)
+        slow = task.kind == "grow" and stage.name in self.faults.slow
+        return replace(result, seconds=self.faults.slow[stage.name]) if slow else result
 
     def _result(self, reply: Reply, objects: list[Ref], given: list[Ref]) -> TaskResult:
         # As across a process's border: the worker counts on.

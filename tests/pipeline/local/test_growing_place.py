@@ -4,6 +4,7 @@ import json
 import queue
 import threading
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,7 +14,7 @@ import pytest
 from pipeline.config import load
 from pipeline.contract import Actions, Places, Source, Splats, Views
 from pipeline.lifecycle import run
-from pipeline.local.items import repeated
+from pipeline.local.items import is_provisional, repeated
 from pipeline.local.prefetch import Prefetch
 from pipeline.telemetry import SilentListener
 from tests.support.on_ray import SCRIPTED, misbehaving
@@ -112,6 +113,23 @@ def test_a_place_that_falls_behind_is_reported_once(
     words = ("splat.model=scripted", f"splat.calls={tmp_path / 'calls.txt'}", "splat.passes=1")
     splat_stage(short_film, tmp_path, *words)
     assert caplog.text.count("behind the camera") == warnings
+
+
+def test_no_later_state_replaces_an_archived_one() -> None:
+    taken, sent = threading.Event(), threading.Event()
+
+    def states() -> Iterator[dict[type, Any]]:
+        for number in range(4):
+            yield {Views: SimpleNamespace(number=number, growing=True, archived=number == 2)}
+            if not number:
+                taken.wait()
+        sent.set()
+
+    items = Prefetch(states(), 1, replaced=is_provisional)
+    first = next(items)
+    taken.set()
+    assert not sent.wait(0.2), "the last one waits"
+    assert {0, 2, 3} <= {item[Views].number for item in (first, *items)}
 
 
 def test_events_do_not_end_the_training_on_a_state() -> None:

@@ -345,6 +345,21 @@ def test_a_place_of_a_file_grows_by_every_state(
     assert made["exit"] == 0
 
 
+@pytest.mark.parametrize("grows", [False, True])
+def test_a_run_is_resumed_with_or_without_a_growing_place(
+    grows: bool, tmp_path: Path, local: Any
+) -> None:
+    """Saved keyframes would lack the states, on which the cloud depends here."""
+    source, growing = film(tmp_path), (*GROWING, "pose.counts=true")
+    before, after = (GROWING[1:], growing) if grows else (growing, GROWING[1:])
+    FaultyRun([source], tmp_path / "out", None, *before).go()
+    FaultyRun([source], tmp_path / "out", None, *after, resume=True).go()
+    expected = local(source, after)["artifacts"]
+    assert local(source, before)["artifacts"] != expected
+    assert local(source, before, after)["artifacts"] == expected
+    assert outcome(tmp_path / "out" / "film")["artifacts"] == expected
+
+
 @pytest.mark.parametrize("kind", ["poison", "vanishes", "raises"])
 def test_a_state_of_a_place_that_cannot_be_processed_ends_nothing_else(
     kind: str, tmp_path: Path, local: Any
@@ -378,7 +393,8 @@ def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, loc
             began = began if dataflow.produced else job.backend.clock
         took.append(job.backend.clock - began)
         calls = job.backend.done["pose/growing", "grow", ""]
-        assert calls in (range(1, 10) if name == "grown" else (0,)), "busy: the others are skipped"
+        allowed = range(1, dataflow.produced // 2) if name == "grown" else (0,)
+        assert calls in allowed, "busy: the others are skipped"
         job.go()
     made, expected = (outcome(tmp_path / name / "film") for name in ("grown", "still"))
     assert made["exit"] == 0
@@ -386,6 +402,47 @@ def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, loc
         assert took[1] < 1.05 * took[0]
         for name in ("clips.txt", "cloud.txt"):
             assert made["artifacts"][name] == expected["artifacts"][name]
+
+
+def states_of_depth(tmp_path: Path, slow: dict[str, float], *words: str) -> list[list[float]]:
+    """Return views and delay of each state that depth gets of a camera with a clip a second."""
+    names = [f"{step}/scripted" for step in ("flow", "action", "keyframe", "depth", "fuse")]
+    quick = dict.fromkeys([*names, "pose/growing", "export/clips", "export/cloud"], 0.01)
+    faults = Faults(slow=quick | {"sample/scripted": 1.0} | slow)
+    source, calls = film(tmp_path, frames=81, camera=True), tmp_path / "calls.txt"
+    words = (*GROWING, f"depth.calls={calls}", *words)
+    FaultyRun([source], tmp_path / "out", faults, *words, live=True).go()
+    assert outcome(tmp_path / "out" / "film")["exit"] == 0
+    return [[float(word) for word in line.split()] for line in calls.read_text().splitlines()]
+
+
+def test_poses_depth_and_surface_of_a_camera_are_made_side_by_side(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Each keeps up with the clips; one after the other, they would skip every other state."""
+    slow = dict.fromkeys(("pose/growing", "depth/scripted", "fuse/scripted"), 0.7)
+    views, delays_s = zip(*states_of_depth(tmp_path, slow)[-10:], strict=True)
+    assert views[-1] - views[0] == 9
+    assert not any(delays_s)
+    assert "behind the camera" not in caplog.text
+
+
+@pytest.mark.parametrize(("took_s", "warnings"), [(2.0, 0), (6.0, 1)])
+def test_stages_and_user_hear_that_the_place_of_a_camera_is_late(
+    took_s: float, warnings: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    states = states_of_depth(tmp_path, {"fuse/scripted": took_s})
+    assert states[0][1] == 0
+    assert states[-1][1] == pytest.approx(took_s, abs=0.1)
+    assert caplog.text.count("film: the place is more than 5 s behind the camera") == warnings
+
+
+def test_no_later_state_replaces_an_archived_one(tmp_path: Path) -> None:
+    states = states_of_depth(tmp_path, {"depth/scripted": 6.0}, "pose.archived=[11,12]")
+    views = [views for views, _ in states]
+    assert {11, 12} < set(views)
+    assert views == sorted(views)
+    assert len(views) < 10, "others are replaced"
 
 
 @pytest.mark.parametrize(("passes", "loses"), [(3, 0.0), (10**9, 0.0), (10**9, 0.1)])

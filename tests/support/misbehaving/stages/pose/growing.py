@@ -16,6 +16,8 @@ class Config(scripted.Config):
     """Whether the result depends on all states of the place, and on their order."""
     least: int = 0
     """Number of keyframes from which there is a place."""
+    archived: tuple[int, ...] = ()
+    """Numbers of keyframes with which a state is `archived`."""
     accident: str = ""
     """What happens with every state of the place, except for the last."""
 
@@ -33,8 +35,10 @@ class Model(scripted.Model):
                 befall(self.config.accident)
             self._states = 3 * self._states + len(keyframes.index)
         moved = np.float32(self._states % 1009 if self.config.counts else 0)
+        archived = keyframes.growing and len(keyframes.index) in self.config.archived
         return tuple(
-            replace(views, points=views.points + moved) for views in super().process(keyframes)
+            replace(views, points=views.points + moved, archived=archived)
+            for views in super().process(keyframes)
         )
 
     def snapshot(self) -> Any:
