@@ -191,6 +191,16 @@ def _sample(layers, keypoint, angle, patch):
             store(bilinear(image, x + along * cos, y + along * sin)[0], patch, v, u)
 
 
+@kernel(inline="always")
+def _angle(x, y):
+    """Return `arctan2(y, x)` within 2e-5 rad (Abramowitz and Stegun 4.4.47), but faster."""
+    t = min(abs(x), abs(y)) / max(abs(x), abs(y), 1e-30)
+    s = t * t
+    angle = t * (0.999866 + s * (-0.3302995 + s * (0.180141 + s * (-0.085133 + s * 0.0208351))))
+    angle = np.pi / 2 - angle if abs(y) > abs(x) else angle
+    return np.copysign(np.pi - angle if x < 0 else angle, y)
+
+
 @kernel()
 def _orientations(layers, keypoints):
     """Return the keypoint, int64 [M], and the angle in rad [M] of each dominant gradient."""
@@ -210,7 +220,7 @@ def _orientations(layers, keypoints):
                     continue
                 gx, gy = patch[v, u + 1] - patch[v, u - 1], patch[v + 1, u] - patch[v - 1, u]
                 weight = window[v] * window[u] * np.sqrt(gx * gx + gy * gy)
-                at = np.arctan2(gy, gx) * ANGLES / (2 * np.pi)
+                at = _angle(gx, gy) * ANGLES / (2 * np.pi)
                 # Negative indices wrap around, as angles do.
                 k = int(np.floor(at))
                 raw[k] += weight * (k + 1 - at)

@@ -105,19 +105,20 @@ def drifted_loop(
         and (row - pair.i > RECENT or shot[pair.i] == shot[row])
     ]
     xy = xy.astype(np.float64)
-    early = _located(model, [p for p in pairs if p.j - p.i > RECENT], xy, camera, seed)
+    distant = [p for p in pairs if p.j - p.i > RECENT]
+    early = _fitted(*_matched_points(model, distant), xy, camera, seed)
     if early is None:
         return None
     near = [p for p in pairs if p.j - p.i <= RECENT]
-    tracked = _located(model, near, xy, camera, seed)
+    keypoint, xyz, observers = _matched_points(model, near)
+    if len(keypoint) >= POSE_INLIERS and _agree(early.pose, xyz, xy[keypoint], camera):
+        return None
+    tracked = _fitted(keypoint, xyz, observers, xy, camera, seed)
     recent = tracked or _turned(model, near, xy, camera, seed)
     if recent is None:
         return None
     for one, other in ((early, recent), (recent, early)):
-        error_px = np.linalg.norm(
-            camera.img_from_cam(other.pose * one.xyz) - xy[one.keypoint], axis=1
-        )
-        if np.mean(error_px < POSE_ERROR_PX) >= FITS:
+        if _agree(other.pose, one.xyz, xy[one.keypoint], camera):
             return None
     _, a, b = np.intersect1d(early.keypoint, recent.keypoint, return_indices=True)
     ratio = (early.pose * early.xyz)[a, 2] / (recent.pose * recent.xyz)[b, 2]
@@ -213,10 +214,16 @@ def twins_warning(pts_ns: tuple[int, int]) -> str:
     )
 
 
-def _located(
-    model: pycolmap.Reconstruction, pairs: list[Pair], xy: Array, camera: pycolmap.Camera, seed: int
-) -> _Located | None:
-    """Return the pose that some matches determine; None if too few agree."""
+def _agree(pose: pycolmap.Rigid3d, xyz: Array, xy: Array, camera: pycolmap.Camera) -> bool:
+    """Return whether a pose shows enough of some points [N, 3] at their keypoints [N, 2]."""
+    error_px = np.linalg.norm(camera.img_from_cam(pose * xyz) - xy, axis=1)
+    return bool(np.mean(error_px < POSE_ERROR_PX) >= FITS)
+
+
+def _matched_points(
+    model: pycolmap.Reconstruction, pairs: list[Pair]
+) -> tuple[Array, Array, list[list[int]]]:
+    """Return the keypoints [N] of a new image that match a point, these [N, 3], and observers."""
     found: dict[tuple[int, int], list[int]] = {}
     for pair in pairs:
         points2D = model.image(pair.i + 1).points2D
@@ -225,7 +232,7 @@ def _located(
                 found.setdefault((here, observed.point3D_id), []).append(pair.i + 1)
     keypoint = np.array([here for here, _ in found], np.int64)
     xyz = np.array([model.point3D(point_id).xyz for _, point_id in found])
-    return _fitted(keypoint, xyz, list(found.values()), xy, camera, seed)
+    return keypoint, xyz, list(found.values())
 
 
 def _turned(

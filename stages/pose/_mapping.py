@@ -42,6 +42,10 @@ GROWN = 1.4
 CONVERGED = 5e-4
 """Relative decrease of the loss per iteration below which the adjustments of a growing model end;
 COLMAP always runs all iterations."""
+LOCALLY_CONVERGED, LOCAL_TRUST_RADIUS = 3e-3, 1e6
+"""The same around a new image, whose points are adjusted again with the next ones, and the initial
+radius of Ceres' trust region there: the model is near its minimum, so steps need no damping.
+Measured on six films: the same errors as with `CONVERGED`, in 0.6 of the time."""
 LOCAL_IMAGES = 10
 """Number of images that are adjusted with a new one. Measured on a walk through four rooms, before
 its loop closes: 0.020 % of the path off, with COLMAP's 6 0.037 %."""
@@ -238,11 +242,14 @@ class Mapper:
         if adjust:
             self._remove(near_points_of(mapper.reconstruction, image_id))
             self._triangulated()
+            local = self._robust(options.get_local_bundle_adjustment())
+            local.ceres.solver_options.function_tolerance = LOCALLY_CONVERGED
+            local.ceres.solver_options.initial_trust_region_radius = LOCAL_TRUST_RADIUS
             mapper.iterative_local_refinement(
                 1,
                 options.ba_local_max_refinement_change,
                 self._mapping,
-                self._robust(options.get_local_bundle_adjustment()),
+                local,
                 self._triangulation,
                 image_id,
             )

@@ -38,7 +38,9 @@ MIN_INLIERS = 15
 """COLMAP's default: fewer verified matches of a pair are considered chance."""
 EPIPOLAR_PX = 2.0
 """Largest distance of a match from its epipolar line."""
-CONFIDENCE = 0.9999
+CONFIDENCE, QUICK_CONFIDENCE = 0.9999, 0.99
+"""Of RANSAC, and of USAC, which also refines its models. Measured on 300 rendered pairs: with the
+second, USAC finds as many inliers in 0.7 of the time."""
 TRIALS = 1500
 """Ample for 50 % inliers; pairs that need more cost the most and contribute little."""
 
@@ -140,14 +142,15 @@ def verify(
 
 def _fitting(p: Array, q: Array, *, quick: bool) -> Array:
     """Return which matches, px [M, 2] each, fit an epipolar geometry, bool [M]."""
-    limits = EPIPOLAR_PX, CONFIDENCE, TRIALS
     fits: Array | None = None
     if quick:
         # It fails an assertion on some pairs (measured: 1 of 200).
         with suppress(cv2.error):
-            _, fits = cv2.findFundamentalMat(p, q, cv2.USAC_FAST, *limits)
+            _, fits = cv2.findFundamentalMat(
+                p, q, cv2.USAC_FAST, EPIPOLAR_PX, QUICK_CONFIDENCE, TRIALS
+            )
     if fits is None:
-        _, fits = cv2.findFundamentalMat(p, q, cv2.FM_RANSAC, *limits)
+        _, fits = cv2.findFundamentalMat(p, q, cv2.FM_RANSAC, EPIPOLAR_PX, CONFIDENCE, TRIALS)
     return np.zeros(len(p), np.bool_) if fits is None else fits.ravel() > 0
 
 

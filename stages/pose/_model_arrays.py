@@ -35,9 +35,9 @@ _POINT = np.dtype(
 )
 """Followed by its observations."""
 _OBSERVATION_BYTES = 8
-FEW = 3
-"""Number of images up to which their points are read one by one: 6 ms an image with 400 points,
-against 25 ms for a whole model of 120 images."""
+FEW, LARGE = 3, 50
+"""Number of images up to which their points are read one by one, and number of images of a model
+from which that is faster: 6 ms an image with 400 points, against 25 ms for a model of 120."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -129,7 +129,7 @@ def observations_of(
         The points, float64 [P, 3], by ascending id, and the point, image id and keypoint of each
         observation, int64 [O] each, by image and keypoint.
     """
-    if len(image_ids) > FEW:
+    if len(image_ids) > FEW or model.num_reg_images() < LARGE:
         arrays = ModelArrays.of(model)
         point, view, keypoint, _ = arrays.observations()
         image = arrays.image_id[view]

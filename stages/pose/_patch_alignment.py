@@ -39,7 +39,8 @@ def align(
     Returns:
         The aligned points, float64 [N, 2]; the correlation of their patches with those of the
         references, float64 [N]; and the variance of their position, px², where each pixel of a
-        patch differs from the reference by its contrast, float64 [N].
+        patch differs from the reference by its contrast, float64 [N]. A point that is its own
+        reference stays, with a correlation of 1 and no variance.
     """
     moved, correlation = np.empty_like(xy), np.empty(len(xy))
     variance = np.empty(len(xy))
@@ -156,6 +157,9 @@ def _align(window, images, view, xy, start, reference, moved, correlation, varia
     known = -1
     for n in range(len(xy)):
         r = reference[n]
+        if r == n:
+            moved[n], correlation[n], variance[n] = xy[n], 1, 0
+            continue
         if r != known:
             known = r
             image = images[view[r]]

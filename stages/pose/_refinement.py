@@ -114,6 +114,8 @@ def refine_observations(
     Returns:
         Share of the observations that could be aligned.
     """
+    if not model.num_points3D():
+        return 0.0
     views = [model.image(i) for i in sorted(model.reg_image_ids())]
     seen = _observations(model, views, refined)
     if not len(seen.point):
@@ -163,53 +165,58 @@ def _observations(
     order = np.argsort(point, kind="stable")
     point, image, keypoint, kept = (one[order] for one in (point, image, keypoint, kept))
     view = np.searchsorted(ids, image)
-    reference, warp = _warps(point, view, kept, points, views)
+    poses = np.stack([image.cam_from_world().matrix() for image in views])
+    reference, normal = _references(point, poses[view], kept, points)
     # Of those that stay, only references are needed.
     needed = ~kept
     needed[reference[needed]] = True
-    view, keypoint = view[needed], keypoint[needed]
+    reference = (np.cumsum(needed) - 1)[reference[needed]]
+    point, view, keypoint = point[needed], view[needed], keypoint[needed]
+    focal_px = np.array([image.camera.mean_focal_length() for image in views])
+    appearance = _appearance(points[point], normal[point], poses[view], focal_px[view])
     points2D = [one.points2D for one in views]
     xy = [points2D[v][k].xy for v, k in zip(view.tolist(), keypoint.tolist(), strict=True)]
     return _Observations(
-        point=point[needed],
+        point=point,
         view=view,
         keypoint=keypoint,
         xy=np.array(xy).reshape(-1, 2),
         kept=kept[needed],
-        reference=(np.cumsum(needed) - 1)[reference[needed]],
-        warp=warp[needed],
+        reference=reference,
+        warp=appearance @ _inverse(appearance[reference]),
     )
 
 
-def _warps(
-    point: Array, view: Array, kept: Array, xyz: Array, views: list[pycolmap.Image]
-) -> tuple[Array, Array]:
-    """Return the reference of every observation, and the warp from there, see `_Observations`."""
-    if not len(point):
-        return np.zeros(0, np.int64), np.zeros((0, 2, 2))
-    pose = np.stack([image.cam_from_world().matrix() for image in views])[view]
-    focal_px = np.array([image.camera.mean_focal_length() for image in views])[view]
-    R, X = pose[:, :, :3], xyz[point]
-    x, y, z = (np.einsum("nij,nj->ni", R, X) + pose[:, :, 3]).T
-    toward = _unit(-np.einsum("nji,nj->ni", R, pose[:, :, 3]) - X)
-    normal = np.zeros_like(xyz)
-    np.add.at(normal, point, toward)
-    normal = _unit(normal)
+def _references(point: Array, pose: Array, kept: Array, xyz: Array) -> tuple[Array, Array]:
+    """Return the reference of every observation [O], and the normal of every point [P, 3].
+
+    Args:
+        point: Row of the point of each observation, ascending, int [O].
+        pose: World to its camera, float64 [O, 3, 4].
+        kept: Whether it stays, bool [O].
+        xyz: The points, float64 [P, 3].
+    """
+    toward = _unit(-np.einsum("nji,nj->ni", pose[:, :, :3], pose[:, :, 3]) - xyz[point])
+    normal = _unit(np.stack([np.bincount(point, axis, len(xyz)) for axis in toward.T], axis=1))
     # The most typical viewpoint is the one nearest to the mean direction; others were aligned to
     # those that are kept.
     typical = np.einsum("ni,ni->n", toward, normal[point])
     order = np.lexsort((-typical, ~kept, point))
-    first = order[np.searchsorted(point, np.arange(len(xyz)))]
-    # Two axes of the surface, and how they appear in each image (derivative of the projection).
+    return order[np.searchsorted(point, np.arange(len(xyz)))][point], normal
+
+
+def _appearance(xyz: Array, normal: Array, pose: Array, focal_px: Array) -> Array:
+    """Return how two axes of the surface at each point [N, 3] appear in an image, [N, 2, 2] px."""
+    R = pose[:, :, :3]
+    x, y, z = (np.einsum("nij,nj->ni", R, xyz) + pose[:, :, 3]).T
     across = _unit(
         np.cross(normal, np.where(np.abs(normal[:, 1:2]) < 0.9, [[0, 1, 0]], [[1, 0, 0]]))
     )
-    axes = np.stack([across, np.cross(normal, across)], axis=-1)[point]
+    axes = np.stack([across, np.cross(normal, across)], axis=-1)
     zero = np.zeros_like(z)
+    # The derivative of the projection.
     project = np.stack([1 / z, zero, -x / z**2, zero, 1 / z, -y / z**2], axis=-1).reshape(-1, 2, 3)
-    appearance = focal_px[:, None, None] * project @ R @ axes
-    reference = first[point]
-    return reference, appearance @ _inverse(appearance[reference])
+    return focal_px[:, None, None] * project @ R @ axes
 
 
 def _aligned(
@@ -224,8 +231,6 @@ def _aligned(
         & (variance < LARGEST_DEVIATION_PX**2)
         & (np.linalg.norm(xy - start, axis=1) < LARGEST_SHIFT_PX)
     )
-    good[reference] = True
-    xy[reference] = start[reference]
     return np.where(good[:, None], xy, start), good
 
 
