@@ -62,8 +62,11 @@ class Filmed:
     def as_received(self, index: Array, pts_s: Array) -> Filmed:
         """Return the film with the times that a run gave some of its frames, by their numbers.
 
-        The clock of a camera is corrected, so they can differ by a part of a frame.
+        The clock of a camera is corrected, so they can differ by a part of a frame. Pictures that
+        were skipped before decoding have no number, so the later ones are found by their time.
         """
+        skipped = np.rint(30 * pts_s).astype(np.int64) - index
+        index = index + np.where(skipped > 1, skipped, 0)
         times = self.pts_s.copy()
         known = index < len(times)
         times[index[known]] = pts_s[known]

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from dataclasses import replace
 
 import numpy as np
 import pyarrow as pa
@@ -191,3 +192,9 @@ def test_a_row_has_a_cell_for_each_head():
         sum_ms=3.0,
     )  # fmt: skip
     assert len(result.row().strip("| ").split(" | ")) == len(HEADS)
+
+
+def test_frames_after_skipped_pictures_are_found_by_their_time(film: Filmed) -> None:
+    film = replace(film, pts_s=np.arange(90) / 30)
+    received = film.as_received(np.array([3, 6, 9]), np.array([0.12, 0.22, 2.01]))
+    assert received.pts_s[[3, 6, 9, 60]].tolist() == [0.12, 0.22, 0.3, 2.01]
