@@ -190,7 +190,7 @@ def _is_up(stream: Stream) -> bool:
     """Whether the first clips of a camera would be processed at once; files do not need to wait."""
     if stream.dataflow.produced:
         return True
-    pools = [stream.pools[n.index] for n in stream.dataflow.stages if n.waits_for_clips]
+    pools = [stream.pools[n.index] for n in stream.dataflow.early_stages]
     return not stream.dataflow.info.live or all(
         any(worker.state == "ready" for worker in pool.workers) for pool in pools
     )

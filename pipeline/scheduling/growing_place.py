@@ -89,6 +89,12 @@ class GrowingPlace:
         self._ended = self._fell_behind = False
 
     @property
+    def stages(self) -> list[StageState]:
+        """Stages that reconstruct the states; none if the place does not grow."""
+        stages = [stage for part in self._reconstruction for stage in part.stages]
+        return [stage for stage in stages if not stage.stopped] if grows(stages) else []
+
+    @property
     def behind(self) -> bool:
         """Whether the source must wait for the reconstruction; a camera cannot."""
         return not self.info.live and any(part.waiting for part in self._reconstruction)

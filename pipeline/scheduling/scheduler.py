@@ -243,16 +243,15 @@ class Scheduler:
                 self._prepare(stream)
 
     def _prepare(self, stream: Stream) -> None:
-        """Start the first worker of each stage that processes clips, all at the same time.
+        """Start the first worker of each stage that has work early, all at the same time.
 
         A camera's decoder is started when they are up, so that no clip has to wait for them.
         """
         if stream.dataflow.total is not None:
             return
-        for stage in stream.dataflow.stages:
+        for stage in (stream.dataflow.source_stage, *stream.dataflow.early_stages):
             pool = stream.pools[stage.index]
-            clips = stage.kind == "source" or stage.waits_for_clips
-            if clips and not pool.workers and not pool.is_camera:
+            if not pool.workers and not pool.is_camera:
                 self._workers.start(pool)
 
     # Events -----------------------------------------------------------------------------------

@@ -110,6 +110,11 @@ class StreamGraph(ABC):
         return self.stages[0]
 
     @property
+    def early_stages(self) -> list[StageState]:
+        """Stages that have work from the first clips on."""
+        return [*(stage for stage in self.stages if stage.waits_for_clips), *self.growing.stages]
+
+    @property
     def window(self) -> int:
         """Number of clips in flight."""
         return len(self.open)

@@ -49,7 +49,7 @@ def stream(workers: Workers, number: int = 1, *, live: bool = False) -> Stream:
     dataflow: Any = SimpleNamespace(
         info=info, stages=[stage], source_stage=stage, total=None, produced=0, window=0, open=set()
     )
-    dataflow.growing = SimpleNamespace(behind=False)
+    dataflow.growing, dataflow.early_stages = SimpleNamespace(behind=False), []
     pool = WorkerPool(
         name="sample/x", kind="source", specs=(), resources=Resources(), threads=1, stream=info
     )

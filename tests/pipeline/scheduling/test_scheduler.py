@@ -427,6 +427,21 @@ def test_poses_depth_and_surface_of_a_camera_are_made_side_by_side(
     assert "behind the camera" not in caplog.text
 
 
+def test_a_camera_starts_when_the_workers_of_its_place_are_up(tmp_path: Path) -> None:
+    """They would otherwise start one after the other, and take the cores from the decoder."""
+    job = FaultyRun([film(tmp_path, camera=True)], tmp_path / "out", None, *GROWING, live=True)
+    while not job.streams[0].dataflow.produced:
+        job.scheduler.step(2.0)
+    up = {
+        spec.name
+        for pool in job.scheduler.pools
+        for spec in pool.specs
+        if any(worker.state == "ready" for worker in pool.workers)
+    }
+    assert {"pose/growing", "depth/scripted", "fuse/scripted", "export/cloud"} < up
+    job.go()
+
+
 @pytest.mark.parametrize(("took_s", "warnings"), [(2.0, 0), (6.0, 1)])
 def test_stages_and_user_hear_that_the_place_of_a_camera_is_late(
     took_s: float, warnings: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
