@@ -35,9 +35,8 @@ EVER_BENT = 0.004
 0.003, with a focal length 0.4 % too short."""
 CENTERED = 16
 """Number of images from which an examination of the principal point is the last."""
-SETTLING, CENTERING = 3, 7
-"""Maximum number of iterations after each of the first keyframes, which the next one continues, and
-after the principal point has changed. Measured on six films: with 7 for both, the same errors."""
+SETTLING = 7
+"""Maximum number of iterations after each of the first keyframes."""
 
 
 @dataclass
@@ -153,7 +152,7 @@ class PlaceModel:
         self.bent, self.judged_at = True, max(count, ENOUGH)
         if not _exceeds(self.model, EVER_BENT):
             self._clear_distortion()
-        solve(self.model, steps=CENTERING, refine_intrinsics=False, converged=ROUGHLY_CONVERGED)
+        solve(self.model, steps=SETTLING, refine_intrinsics=False, converged=ROUGHLY_CONVERGED)
         self.converge(ROUGHLY_CONVERGED, refine_intrinsics=True)
         return True
 
