@@ -90,7 +90,7 @@ def is_growing(item: Messages) -> bool:
 
 def is_provisional(item: Messages) -> bool:
     """Return whether a later item will hold everything that this one does."""
-    return is_growing(item) and not getattr(item.get(Views), "archived", False)
+    return is_growing(item) and (Views not in item or item[Views].provisional)
 
 
 def is_events(item: Messages) -> bool:

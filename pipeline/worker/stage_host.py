@@ -84,7 +84,7 @@ class StageHost:
         self._growing: set[str] = set()
         """Stages whose last call was about a state of a growing place."""
         self._delay_s = 0.0
-        """Of the last request, if the stages belong to a single stream."""
+        """Of the stream of the last request."""
         self._sequence: dict[str, int] = {}
         """Stage name to the number of requests received."""
         self._folders: dict[str, RunFolder | None] = {}
@@ -231,7 +231,7 @@ class StageHost:
     def _begin_call(self, request: ProcessItem) -> None:
         meter = self._meters[request.stage]
         meter.items += 1
-        self._delay_s = request.delay_s if self._own else 0.0
+        self._delay_s = request.delay_s
         if request.stage in self._growing:
             # Only what is reported about the latest state of a place counts.
             meter.forget_reports()

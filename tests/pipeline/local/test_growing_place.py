@@ -120,7 +120,7 @@ def test_no_later_state_replaces_an_archived_one() -> None:
 
     def states() -> Iterator[dict[type, Any]]:
         for number in range(4):
-            yield {Views: SimpleNamespace(number=number, growing=True, archived=number == 2)}
+            yield {Views: SimpleNamespace(number=number, growing=True, provisional=number != 2)}
             if not number:
                 taken.wait()
         sent.set()

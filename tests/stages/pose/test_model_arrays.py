@@ -8,7 +8,7 @@ import pycolmap
 import pytest
 
 from pipeline.errors import DiskFull
-from stages.pose._model_arrays import ModelArrays
+from stages.pose._model_arrays import ModelArrays, observations_of
 
 
 @pytest.fixture(scope="module")
@@ -49,3 +49,15 @@ def test_they_hold_what_the_model_holds(model: pycolmap.Reconstruction) -> None:
 def test_a_full_disk_is_no_smaller_model(model: pycolmap.Reconstruction) -> None:
     with pytest.raises(DiskFull, match="no space is left there"):
         ModelArrays.of(model)
+
+
+def test_a_large_model_gives_the_same_observations_point_by_point(
+    model: pycolmap.Reconstruction, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    some = sorted(model.reg_image_ids())[-1:]
+    at_once = observations_of(model, some)
+    monkeypatch.setattr("stages.pose._model_arrays.LARGE", 0)
+    monkeypatch.delattr(ModelArrays, "of")
+    assert len(at_once[0])
+    for found, expected in zip(observations_of(model, some), at_once, strict=True):
+        np.testing.assert_array_equal(found, expected)
