@@ -39,9 +39,10 @@ def test_frames_are_those_of_the_file_at_its_real_speed(tmp_path: Path) -> None:
     ticks = np.cumsum([0, *[33] * 20, *[66] * 10]).tolist()
     images = (numbered(n) for n in range(31))
     path = write_video(tmp_path / "phone.mp4", images, ticks=ticks, rotation_deg=90)
-    reported = Reported()
-    live, file = read(path, "camera", reported), read(path)
+    reported, file = Reported(), read(path)
+    # The file plays from when it is opened.
     began = time.monotonic()
+    live = read(path, "camera", reported)
     for one, other in zip(live.scan(), file.scan(), strict=True):
         assert (one.index, one.pts_ns, one.keyframe) == (other.index, other.pts_ns, other.keyframe)
         assert np.array_equal(one.rgb(), other.rgb())
