@@ -25,6 +25,9 @@ __all__ = ["main"]
 class _Printed:
     """A `ProgressListener` that prints."""
 
+    def __init__(self) -> None:
+        self._warned: set[tuple[str, str]] = set()
+
     def on_stage_start(self, stage: str) -> None:
         """Print that a stage begins."""
         _tell(event="stage", stage=stage, state="running")
@@ -37,8 +40,10 @@ class _Printed:
         """Ignore it: positions and stages are enough for a list of jobs."""
 
     def on_warning(self, stage: str, text: str) -> None:
-        """Print a warning."""
-        _tell(event="warning", stage=stage, text=text)
+        """Print a warning, once."""
+        if (stage, text) not in self._warned:
+            self._warned.add((stage, text))
+            _tell(event="warning", stage=stage, text=text)
 
     def on_stage_end(self, stage: str, state: str, meter: Meter) -> None:
         """Print that a stage has ended."""

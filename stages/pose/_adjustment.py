@@ -11,6 +11,7 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._cameras import cameras_for
+from stages.pose._focal_length import keeps_focal_length
 from stages.pose._refinement import refine_observations
 
 pycolmap = later("pycolmap")
@@ -25,6 +26,7 @@ __all__ = [
     "loss_scale_px",
     "solve",
     "solve_locally",
+    "with_better_intrinsics",
 ]
 
 LOSS_SCALE_PX = (0.1, 1.0)
@@ -84,20 +86,29 @@ def adjust(
         keep_narrow: Whether points are kept however small their triangulation angle is.
     """
     refine_observations(model, keyframes.images)
-    solve(model, LOSS_SCALE_PX[1], ROUGH_STEPS, refine_intrinsics=refine_intrinsics)
+    unknown = keyframes.intrinsics is None
+    solve(model, steps=ROUGH_STEPS, refine_intrinsics=refine_intrinsics, keep_prior=unknown)
     scale_px = loss_scale_px(model)
-    if keyframes.intrinsics is None or not refine_intrinsics:
+    if unknown or not refine_intrinsics:
         solve(model, scale_px, STEPS, refine_intrinsics=refine_intrinsics)
         return _filtered(model, keep_narrow=keep_narrow)
     given = cameras_for(keyframes)
     for image_id in model.reg_image_ids():
         model.cameras[model.image(image_id).camera_id].params = given[image_id - 1].params
     solve(model, LOSS_SCALE_PX[1], ROUGH_STEPS, refine_intrinsics=False)
+    better = with_better_intrinsics(model, scale_px)
+    return _filtered(model if better is None else better, keep_narrow=keep_narrow)
+
+
+def with_better_intrinsics(
+    model: pycolmap.Reconstruction, scale_px: float
+) -> pycolmap.Reconstruction | None:
+    """Adjust a model with fixed intrinsics; if the images contradict them, return a better copy."""
     kept = solve(model, scale_px, STEPS, refine_intrinsics=False)
     # Refined from there: two solutions found apart differ by more, in the matches they reject.
     refined = pycolmap.Reconstruction(model)
-    loss = solve(refined, scale_px, STEPS, refine_intrinsics=True)
-    return _filtered(model if kept <= CONTRADICTION * loss else refined, keep_narrow=keep_narrow)
+    loss = solve(refined, scale_px, STEPS, refine_intrinsics=True, keep_prior=False)
+    return None if kept <= CONTRADICTION * loss else refined
 
 
 def loss_scale_px(model: pycolmap.Reconstruction) -> float:
@@ -141,6 +152,7 @@ def solve(
     refine_intrinsics: bool,
     refine_distortion: bool | None = None,
     refine_principal_point: bool = False,
+    keep_prior: bool = True,
     converged: float = CONVERGED,
     steady: float = 0.0,
 ) -> float:
@@ -153,13 +165,16 @@ def solve(
         refine_intrinsics: Whether focal length and distortion may change.
         refine_distortion: Whether distortion may change, if not as the focal length.
         refine_principal_point: Whether the principal point may change.
+        keep_prior: Whether a prior focal length stays unless the camera turns.
         converged: Relative decrease of the loss per iteration below which the adjustment ends.
         steady: Relative change of the parameters per iteration below which it ends as well.
     """
     if not model.num_points3D():
         return np.inf
     options = _options(scale_px, steps, converged)
-    options.refine_focal_length = refine_intrinsics
+    options.refine_focal_length = refine_intrinsics and not (
+        keep_prior and keeps_focal_length(model)
+    )
     options.refine_extra_params = refine_intrinsics and refine_distortion is not False
     options.refine_principal_point = refine_principal_point
     options.ceres.solver_options.parameter_tolerance = steady

@@ -22,8 +22,7 @@ __all__ = [
 
 FOCAL_GUESS = 0.9
 """Initial focal length as a share of the longer side. COLMAP's 1.2 suits photo collections; video
-from phones and cameras has 0.7 to 1.1 (the real clips here: 0.58 to 1.12). Where the motion barely
-constrains the focal length (straight motion without rotation), the result stays near the guess."""
+from phones and cameras has 0.7 to 1.1 (the real clips here: 0.58 to 1.12)."""
 FOCAL_GUESSES = FOCAL_GUESS, 0.6, 1.5
 """Focal lengths that few images are tried with. Where the camera walks ahead and turns, a model
 that begins too far off leaves most of them out."""
@@ -32,14 +31,17 @@ SHOT_MIN_KEYFRAMES = 5
 
 
 def cameras_for(
-    keyframes: Keyframes, *, each: bool = False, guess: float = FOCAL_GUESS
+    keyframes: Keyframes,
+    *,
+    each: bool = False,
+    guess: float = FOCAL_GUESS,
+    fov_deg: float | None = None,
 ) -> list[pycolmap.Camera]:
     """Return the camera of every keyframe; keyframes that share one share its `camera_id`.
 
     Given intrinsics yield pinhole cameras. Otherwise there is one camera with radial distortion
     per shot, since a cut often means another lens, and per size and orientation of photographs, or
-    with `each` one per keyframe. Its focal length begins with `guess`, as a share of the longer
-    side.
+    with `each` one per keyframe. For `guess` and `fov_deg` see `unknown_camera`.
     """
     height, width = keyframes.images.shape[1:3]
     count = len(keyframes.index)
@@ -57,7 +59,9 @@ def cameras_for(
     if keyframes.camera is not None:
         both = np.stack([which, keyframes.camera])
         which = np.unique(both, axis=1, return_inverse=True)[1].ravel()
-    unknown = {n: unknown_camera(n + 1, (width, height), guess) for n in np.unique(which).tolist()}
+    unknown = {
+        n: unknown_camera(n + 1, (width, height), guess, fov_deg) for n in np.unique(which).tolist()
+    }
     return [unknown[n] for n in which.tolist()]
 
 
@@ -69,15 +73,19 @@ def with_usable_intrinsics(keyframes: Keyframes) -> Keyframes:
 
 
 def unknown_camera(
-    camera_id: int, size: tuple[int, int], guess: float = FOCAL_GUESS
+    camera_id: int, size: tuple[int, int], guess: float = FOCAL_GUESS, fov_deg: float | None = None
 ) -> pycolmap.Camera:
     """Return a camera to be estimated, for images of `size` (width, height).
 
-    Its focal length begins with `guess`, as a share of the longer side.
+    Its focal length begins with `guess`, as a share of the longer side. If the field of view across
+    that side is known, `fov_deg` gives a prior instead: see `_focal_length.py`.
     """
-    return pycolmap.Camera.create_from_model_id(
-        camera_id, pycolmap.CameraModelId.SIMPLE_RADIAL, guess * max(size), *size
+    share = guess if fov_deg is None else 0.5 / np.tan(np.radians(fov_deg) / 2)
+    camera = pycolmap.Camera.create_from_model_id(
+        camera_id, pycolmap.CameraModelId.SIMPLE_RADIAL, share * max(size), *size
     )
+    camera.has_prior_focal_length = fov_deg is not None
+    return camera
 
 
 def given_camera(camera_id: int, K: Array, size: tuple[int, int]) -> pycolmap.Camera:

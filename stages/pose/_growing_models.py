@@ -111,6 +111,7 @@ class GrowingModels:
         exact: bool,
         seed: int,
         front_end: FrontEnd | None = None,
+        fov_deg: float | None = None,
     ) -> None:
         """Start without keyframes.
 
@@ -122,6 +123,7 @@ class GrowingModels:
             exact: Whether all states are to be exact, not only those that are `refined`.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
+            fov_deg: Field of view across the longer side, if it is known.
         """
         self._exact, self._front_end = exact, front_end
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
@@ -129,7 +131,7 @@ class GrowingModels:
         self._refines = True
         self.index: Array = np.zeros(0, np.int64)
         """Source index of each keyframe."""
-        self._lenses = Lenses()
+        self._lenses = Lenses(fov_deg)
         self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
         self._attempts, self._tried_join_at = Attempts(), 0
@@ -259,7 +261,7 @@ class GrowingModels:
         if len(new) and new[0] <= max(now, default=-1):
             # Between earlier ones: the result must not depend on which of those arrived before.
             self.index, self._places, now = self.index[:0], [], []
-            self.features, self.pairs, self._lenses = [], [], Lenses()
+            self.features, self.pairs, self._lenses = [], [], Lenses(self._lenses.fov_deg)
             self._smooth = SmoothedImages()
             self._attempts, self._tried_join_at = Attempts(), 0
             new = np.arange(len(keyframes.index))
@@ -575,7 +577,7 @@ class GrowingModels:
         wrong model that fits nearly as well, and that no later image joins. So others are tried if
         the matches contradict the model, from the second attempt on.
         """
-        known = keyframes.intrinsics is not None or bool(self._places)
+        known = keyframes.intrinsics is not None or bool(self._places or self._lenses.fov_deg)
         found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
             models = map_incrementally(

@@ -10,6 +10,7 @@ from pipeline.contract import Array
 from pipeline.errors import later
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
+from stages.pose._focal_length import has_prior, keeps_focal_length
 from stages.pose._matching import Pair
 from stages.pose._near_points import near_points, near_points_of
 
@@ -129,9 +130,14 @@ def map_incrementally(
     init_min_num_inliers: int,
     registered: Callable[[], None],
     refine_distortion: bool = True,
+    keep_prior: bool = True,
 ) -> list[pycolmap.Reconstruction]:
-    """Run the incremental mapper and return its models, the largest first."""
+    """Run the incremental mapper and return its models, the largest first.
+
+    With `keep_prior`, a prior focal length stays: whether the camera turns is not known yet.
+    """
     options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
+    options.ba_refine_focal_length &= not (keep_prior and has_prior(database.read_all_cameras()))
     options.ba_refine_extra_params &= refine_distortion
     options.mapper.init_min_tri_angle = init_min_tri_angle_deg
     options.mapper.init_min_num_inliers = init_min_num_inliers
@@ -205,6 +211,7 @@ class Mapper:
         self._options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
         # Distortion is estimated from all images together, since few do not determine it.
         self._options.ba_refine_extra_params = False
+        self._options.ba_refine_focal_length &= not keeps_focal_length(model)
         self._options.mapper.abs_pose_max_error = POSE_ERROR_PX
         self._options.mapper.abs_pose_min_num_inliers = POSE_INLIERS
         self._options.mapper.ba_local_num_images = LOCAL_IMAGES
@@ -312,11 +319,12 @@ def map_globally(
     *,
     seed: int,
     refine_intrinsics: bool,
+    keep_prior: bool = True,
 ) -> list[pycolmap.Reconstruction]:
     """Run the global mapper and return its models, the largest first.
 
     It averages the relative poses of all pairs, so no initial pair can mislead it; the focal
-    lengths must be roughly known.
+    lengths must be roughly known. For `keep_prior` see `map_incrementally`.
     """
     database = fill_database(features, cameras, pairs)
     two_views = pycolmap.TwoViewGeometryOptions()
@@ -333,7 +341,8 @@ def map_globally(
     adjustment.ceres.solver_options.num_threads = 1
     options.random_seed = options.mapper.random_seed = seed
     options.min_model_size = SMALLEST_MODEL
-    adjustment.refine_focal_length = adjustment.refine_extra_params = refine_intrinsics
+    adjustment.refine_focal_length = refine_intrinsics and not (keep_prior and has_prior(cameras))
+    adjustment.refine_extra_params = refine_intrinsics
     models = pycolmap.ReconstructionManager()
     pycolmap.GlobalPipeline(options, database, models).run()
     return sorted((models.get(i) for i in range(models.size())), key=_size, reverse=True)

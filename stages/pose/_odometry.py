@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from copy import copy
 from dataclasses import replace
 from importlib import import_module
 from itertools import islice
@@ -13,12 +14,13 @@ from pydantic import Field
 
 from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.errors import later
-from stages.pose._adjustment import focal_deviation
+from stages.pose._adjustment import focal_deviation, loss_scale_px, with_better_intrinsics
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._coverage import Coverage
 from stages.pose._failure_reasons import enough_views, why_no_motion
+from stages.pose._focal_length import keeps_focal_length
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._loops import twins_warning
@@ -78,7 +80,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 16
+    version = 17
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -109,6 +111,7 @@ class Odometry(StructureFromMotion[C]):
             refine_intrinsics=self.config.refine_intrinsics,
             exact=self.config.growth < EXACT,
             seed=context.seed,
+            fov_deg=self.config.fov_deg,
         )
 
     def process(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:
@@ -191,7 +194,7 @@ class Odometry(StructureFromMotion[C]):
         grown = Attempt(matched=matched, models=models.all, masked=masked, turned=models.turned)
         enough = enough_views(grown.views, count)
         stays = enough and not self._maps_again(count)
-        known = stays or keyframes.intrinsics is not None
+        known = stays or keyframes.intrinsics is not None or keeps_focal_length(models.all[0])
         if known or focal_deviation(models.all[0]) < MOST_DEVIATION:
             yield grown
         if not stays:
@@ -259,6 +262,10 @@ class Odometry(StructureFromMotion[C]):
             return None
         model = self._models.refined(self._models.all[0], keyframes)
         if agreement(posed_features(model), self._models.pairs).doubtful:
+            return None
+        given = keyframes.intrinsics is not None and self.config.refine_intrinsics
+        unchecked = given and keeps_focal_length(model)
+        if unchecked and with_better_intrinsics(copy(model), loss_scale_px(model)) is not None:
             return None
         views = views_from(model, keyframes, scale="arbitrary", normalize=False)
         self.measure("registered_share", len(views.index) / count)

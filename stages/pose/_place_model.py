@@ -13,6 +13,7 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._adjustment import LOSS_SCALE_PX, ROUGHLY_CONVERGED, STEADY, loss_scale_px, solve
 from stages.pose._background_adjustment import BackgroundAdjustment
+from stages.pose._focal_length import determines_focal_length, has_diverged
 from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
@@ -91,11 +92,11 @@ class PlaceModel:
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""
         self._adjust(
-            lambda: solve(
+            lambda refines: solve(
                 self.model,
                 self.loss_scale_px,
                 SETTLING,
-                refine_intrinsics=refine_intrinsics,
+                refine_intrinsics=refine_intrinsics and refines,
                 refine_distortion=self.bent,
             )
         )
@@ -111,24 +112,28 @@ class PlaceModel:
         self.loss_scale_px = loss_scale_px(self.model)
         undecided = not self.bent and 2 * self.judged_at <= count and self.judged_at < ENOUGH
 
-        def solved(model: pycolmap.Reconstruction, converged: float, *, bent: bool) -> float:
+        def solved(
+            model: pycolmap.Reconstruction, converged: float, *, bent: bool, refines: bool = True
+        ) -> float:
             return solve(
                 model,
                 self.loss_scale_px,
-                refine_intrinsics=refine_intrinsics,
+                refine_intrinsics=refine_intrinsics and refines,
                 refine_distortion=bent,
                 converged=converged,
                 steady=STEADY,
             )
 
-        loss = self._adjust(lambda: solved(self.model, converged, bent=self.bent))
+        loss = self._adjust(
+            lambda refines: solved(self.model, converged, bent=self.bent, refines=refines)
+        )
         if undecided:
             other = copy(self.model)
             better = loss > BENT * solved(other, ROUGHLY_CONVERGED, bent=True)
             self.judged_at = count
             if better and (_exceeds(other, EVER_BENT) if count >= ENOUGH else _credible(other)):
                 solved(other, converged, bent=True)
-                if _possible(other):
+                if _possible(other) and not has_diverged(self.model, other):
                     self.model, self.bent = other, True
         self.loss_scale_px = loss_scale_px(self.model)
 
@@ -156,26 +161,40 @@ class PlaceModel:
         self.converge(ROUGHLY_CONVERGED, refine_intrinsics=True)
         return True
 
-    def _adjust(self, adjust: Callable[[], float]) -> float:
+    def _adjust(self, adjust: Callable[[bool], float]) -> float:
         """Return the loss after an adjustment, which is repeated if it leads to no possible lens.
 
         The mapper adds no image of such a lens, and later places would begin with it. It is also
-        repeated if a distortion that the first few images suggested has become negligible.
+        repeated if a distortion that the first few images suggested has become negligible, and
+        with fixed intrinsics if the focal length diverges.
+
+        Args:
+            adjust: Adjusts `model`, given whether its intrinsics may change.
         """
         remove_near_points(self.model)
-        loss = adjust()
+        before = None if determines_focal_length(self.model) else copy(self.model)
+        loss = adjust(True)
         unconfirmed = self.judged_at < ENOUGH and not _exceeds(self.model, LEAST_BENT)
         if self.bent and (unconfirmed or not _possible(self.model)):
             self._clear_distortion()
-            loss = adjust()
+            loss = adjust(True)
+        if before is not None and has_diverged(before, self.model):
+            if not self.bent:
+                _clear_distortion(before)
+            self.model = before
+            loss = adjust(False)
         return loss
 
     def _clear_distortion(self) -> None:
-        for camera in self.model.cameras.values():
-            params = np.array(camera.params)
-            params[camera.extra_params_idxs()] = 0
-            camera.params = params
+        _clear_distortion(self.model)
         self.bent = False
+
+
+def _clear_distortion(model: pycolmap.Reconstruction) -> None:
+    for camera in model.cameras.values():
+        params = np.array(camera.params)
+        params[camera.extra_params_idxs()] = 0
+        camera.params = params
 
 
 def _distortion(model: pycolmap.Reconstruction) -> list[float]:

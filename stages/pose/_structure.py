@@ -3,6 +3,7 @@
 The incremental mapper builds the model, and a final adjustment refines it (`_adjustment.py`). One
 camera is assumed per shot, with estimated focal length and radial distortion, unless the source
 gives intrinsics: they are the initial values, and are kept unless the images contradict them.
+A camera that does not turn needs its field of view, see `_focal_length.py`.
 
 If the first attempt leaves out more than a twentieth of the keyframes of its shots, others follow:
 a separate focal length for every keyframe (for a lens that zoomed), then all pairs with twice the
@@ -43,6 +44,7 @@ from stages.pose._failure_reasons import (
     why_nothing_to_map,
 )
 from stages.pose._features import Features
+from stages.pose._focal_length import focal_warning
 from stages.pose._front_end import FrontEnd
 from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
 from stages.pose._loops import twins_warning
@@ -90,6 +92,13 @@ class MappingOptions(Options):
         True,
         description="refine intrinsics that came with the source where the images contradict "
         "them; false: keep them",
+    )
+    fov_deg: float | None = Field(
+        None,
+        ge=10,
+        le=130,
+        description="field of view across the longer side of the picture, in degrees, for a camera "
+        "that moves without turning; refined if it turns; unused if the source has intrinsics",
     )
 
 
@@ -158,7 +167,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 7
+    version = 8
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -262,7 +271,10 @@ class StructureFromMotion(ColmapStage[C]):
         *,
         pixels: bool = True,
     ) -> None:
-        """Report a turn on the spot in a video, and `pixels` that are not square."""
+        """Report an unknown focal length; in a video, turns on the spot and squeezed `pixels`."""
+        if text := focal_warning(model):
+            # It does not last: a camera that still runs may turn later.
+            self.warn(text)
         if keyframes.names:
             return
         self._check("turn", partial(turn_warning, views))
@@ -430,13 +442,15 @@ class StructureFromMotion(ColmapStage[C]):
         else:
             return
         known = dict(attempt.models[0].cameras)
-        cameras = [known.get(camera.camera_id, camera) for camera in cameras_for(keyframes)]
+        guessed = cameras_for(keyframes, fov_deg=self.config.fov_deg)
+        cameras = [known.get(camera.camera_id, camera) for camera in guessed]
         models = map_globally(
             matched.features,
             cameras,
             matched.pairs,
             seed=self.context.seed,
             refine_intrinsics=refines,
+            keep_prior=keyframes.intrinsics is None,
         )
         yield Attempt(matched=matched, models=models), keyframes, refines
 
@@ -475,6 +489,7 @@ class StructureFromMotion(ColmapStage[C]):
         """Map; few keyframes also from other focal lengths, until all have a pose."""
         best = Attempt(matched=matched, models=[])
         few = len(keyframes.index) <= FEW and keyframes.intrinsics is None
+        few &= self.config.fov_deg is None
         angle = self.config.init_angle_deg
         for guess in FOCAL_GUESSES if few else (FOCAL_GUESS,):
             attempt = self._map(keyframes, matched, angle_deg=angle, inliers=60, guess=guess)
@@ -524,7 +539,8 @@ class StructureFromMotion(ColmapStage[C]):
         if not matched.pairs or matched.evidence.no_parallax:
             return Attempt(matched=matched, models=[])
         count = len(keyframes.index)
-        cameras = cameras_for(keyframes, each=each, guess=guess)
+        fov_deg = None if each else self.config.fov_deg
+        cameras = cameras_for(keyframes, each=each, guess=guess, fov_deg=fov_deg)
         models = map_incrementally(
             fill_database(matched.features, cameras, matched.pairs),
             seed=self.context.seed,
@@ -532,6 +548,8 @@ class StructureFromMotion(ColmapStage[C]):
             init_min_tri_angle_deg=angle_deg,
             init_min_num_inliers=inliers,
             registered=self._counter(3 * count, 1, 4 * count),
+            # Intrinsics of the source are compared with refined ones in the final adjustment.
+            keep_prior=keyframes.intrinsics is None,
         )
         return Attempt(matched=matched, models=models)
 

@@ -45,7 +45,9 @@ def test_the_global_mapper_needs_only_rough_focal_lengths(
     _, matched = SiftFrontEnd().match(keyframes, features, wanted)
     pairs = verify(matched, features, tick=lambda: None)
     cameras = cameras_for(with_focal(film, 1.1))
-    model, *_ = map_globally(features, cameras, pairs, seed=0, refine_intrinsics=True)
+    model, *_ = map_globally(
+        features, cameras, pairs, seed=0, refine_intrinsics=True, keep_prior=False
+    )
     assert model.num_reg_images() == VIEWS
     centers = np.array([model.image(i + 1).projection_center() for i in range(VIEWS)])
     assert trajectory_error(centers, film.T_world_camera[:, :3, 3]).percent < 1

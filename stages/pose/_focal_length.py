@@ -1,0 +1,125 @@
+"""Whether the motion of a camera determines its focal length.
+
+Without a rotation it does not: any other focal length fits the images equally well, with a scene
+that is stretched along the viewing direction (Sturm, Critical motion sequences for monocular
+self-calibration, 1997). Measured on rendered films from a slider: up to 132 % off, with a median
+residual of 0.06 px. The tremor of a hand usually suffices for a few percent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import numpy as np
+
+from pipeline.contract import Array
+from pipeline.errors import later
+from stages._geometry.transforms import invert
+from stages.pose._model_arrays import poses_of
+
+pycolmap = later("pycolmap")
+
+__all__ = [
+    "determines_focal_length",
+    "focal_warning",
+    "has_diverged",
+    "has_prior",
+    "keeps_focal_length",
+]
+
+ENOUGH_TURN = np.radians(2.0)
+"""RMS angle between the optical axes and their mean from which an estimate is better than a prior.
+Measured on rendered films: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
+that the model lacks, hence the margin."""
+LEAST_EVIDENCE = 3.0
+"""Value of `_evidence` below which a focal length is unknown. Measured on 48 models of rendered
+films that go straight: below, 13 of 23 are 8 to 132 % off; above, none more than 4.3 %."""
+LIKELY_FOCAL = (0.45, 1.2)
+"""Range of focal length over longer side, 96 to 45 degrees of view, that a growing model does not
+leave without evidence. Measured on a slider: from 2.2, a later turn no longer corrected it."""
+
+
+def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
+    """Return whether the focal length of all cameras was given, or determined earlier."""
+    return all(camera.has_prior_focal_length for camera in cameras)
+
+
+def determines_focal_length(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the camera of a model has turned enough to estimate its focal length well."""
+    return _rms(_axes_and_centers(model)[0]) >= ENOUGH_TURN
+
+
+def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a model has a prior focal length, and its images cannot improve on it."""
+    return has_prior(_cameras(model)) and not determines_focal_length(model)
+
+
+def has_diverged(before: pycolmap.Reconstruction, after: pycolmap.Reconstruction) -> bool:
+    """Return whether an adjustment led away from likely focal lengths, without evidence.
+
+    Measured on a slider: in two of four starts it fell to 2 % of the true one, and no further image
+    got a pose.
+    """
+    start, end = _focal(before)[1], _focal(after)[1]
+    likely = min(LIKELY_FOCAL[0], start) <= end <= max(LIKELY_FOCAL[1], start)
+    return not likely and _is_unknown(after)
+
+
+def focal_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about an estimated focal length that may be far off; empty if it is not.
+
+    The text has no figures, so that it is the same for every state of a growing place.
+    """
+    if not _is_unknown(model):
+        return ""
+    return (
+        "the camera moves without turning, so its focal length is unknown and the place may be far "
+        "too deep or too shallow: give the field of view, such as pose.fov_deg=70, or turn the "
+        "camera a little while it moves"
+    )
+
+
+def _is_unknown(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length has no prior, and the camera turns too little to be seen."""
+    return (
+        not determines_focal_length(model)
+        and not has_prior(_cameras(model))
+        and _evidence(model) < LEAST_EVIDENCE
+    )
+
+
+def _evidence(model: pycolmap.Reconstruction) -> float:
+    """Return the image motion at the border that only a rotation explains, in median residuals."""
+    axes, centers = _axes_and_centers(model)
+    # A steady turn along the way does not count: a wrong distortion causes one.
+    along = np.linalg.svd(centers, full_matrices=False)[0][:, :1]
+    turn = _rms(axes - along @ (along.T @ axes))
+    focal_px, share = _focal(model)
+    # A rotation moves the center by the angle times the focal length, and the border by more. An
+    # estimate that is far too short must not be its own evidence.
+    evidence_px = turn * focal_px * (0.5 / max(share, LIKELY_FOCAL[0])) ** 2
+    errors_px = [point.error for point in model.points3D.values() if point.error >= 0]
+    return float(evidence_px / np.median(errors_px or [np.inf]))
+
+
+def _cameras(model: pycolmap.Reconstruction) -> Iterator[pycolmap.Camera]:
+    return (model.image(image_id).camera for image_id in model.reg_image_ids())
+
+
+def _focal(model: pycolmap.Reconstruction) -> tuple[float, float]:
+    """Return the median focal length of the images: in px, and over their longer side."""
+    focal_px = float(np.median([camera.mean_focal_length() for camera in _cameras(model)]))
+    camera = next(_cameras(model))
+    return focal_px, focal_px / max(camera.width, camera.height)
+
+
+def _axes_and_centers(model: pycolmap.Reconstruction) -> tuple[Array, Array]:
+    """Return the optical axes and the centers of the images, less their means, float64 [V, 3]."""
+    T_world_camera = invert(poses_of(map(model.image, model.reg_image_ids())))
+    centered = T_world_camera - T_world_camera.mean(axis=0)
+    return centered[:, :3, 2], centered[:, :3, 3]
+
+
+def _rms(vectors: Array) -> float:
+    """Return the RMS length of vectors [V, 3]; for differences of axes, their angle in rad."""
+    return float(np.linalg.norm(vectors) / np.sqrt(len(vectors)))
