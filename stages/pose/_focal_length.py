@@ -46,7 +46,7 @@ def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
 
 def determines_focal_length(model: pycolmap.Reconstruction) -> bool:
     """Return whether the camera of a model has turned enough to estimate its focal length well."""
-    return _rms(_axes_and_centers(model)[0]) >= ENOUGH_TURN
+    return model.num_reg_images() > 1 and _rms(_axes_and_centers(model)[0]) >= ENOUGH_TURN
 
 
 def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
