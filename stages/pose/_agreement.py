@@ -34,6 +34,11 @@ SQUARE = 1.05
 """Maximum ratio of the horizontal to the vertical focal length for square pixels."""
 SAME_FOCAL = 1.02
 """Factor between focal lengths below which they count as equal."""
+USUAL_FOCAL = (0.4, 2.5)
+"""Range of focal length over longer side, 103 to 23 degrees of view, outside which a model is
+suspect. A wall seen while walking sideways also fits a telephoto lens."""
+OTHER_LENS = 1.5
+"""Factor between focal lengths from which two models of the same images differ in their lens."""
 NEAR = 2
 """Maximum distance between views whose matches are checked: more than one pair spans each step,
 since a passer-by may fill an image."""
@@ -146,6 +151,11 @@ class Agreement:
         return self.kept_share < LEAST_KEPT
 
     @property
+    def usual_lens(self) -> bool:
+        """Whether the focal length is one that most cameras have."""
+        return USUAL_FOCAL[0] <= self.focal_px / self.side_px <= USUAL_FOCAL[1]
+
+    @property
     def doubtful(self) -> bool:
         """Whether the reconstruction disagrees with its images."""
         return (
@@ -160,8 +170,12 @@ class Agreement:
     def resolves(self, first: Agreement) -> bool:
         """Return whether this model of the same images removes the doubts about a first one.
 
-        One that is as bent does not, even if its larger errors hide that.
+        One that is as bent does not, even if its larger errors hide that. Nor does one that
+        needs an unusual lens instead: measured, a fifth of the true focal length explains a zoom.
         """
+        other_lens = abs(np.log(self.focal_px / first.focal_px)) > np.log(OTHER_LENS)
+        if first.bent and first.usual_lens and other_lens and not self.usual_lens:
+            return False
         error_px = min(self.error_px, first.error_px) if first.bent else self.error_px
         return not replace(self, error_px=error_px).doubtful
 
@@ -210,16 +224,20 @@ class Agreement:
         )
 
 
-def posed_features(model: Any) -> PosedFeatures:
-    """Return a COLMAP reconstruction, whose image i + 1 is keyframe i, as plain data."""
-    images = [model.images[i] for i in sorted(model.reg_image_ids())]
+def posed_features(model: Any, newest: int | None = None) -> PosedFeatures:
+    """Return a COLMAP reconstruction, whose image i + 1 is keyframe i, as plain data.
+
+    With `newest`, only so many of its last images are included.
+    """
+    some = slice(None if newest is None else -newest, None)
+    images = [model.images[i] for i in sorted(model.reg_image_ids())[some]]
     arrays = ModelArrays.of(model)
     rays = [
         np.asarray(image.camera.cam_from_img(xy))[:, :2]
-        for image, xy in zip(images, arrays.xy, strict=True)
+        for image, xy in zip(images, arrays.xy[some], strict=True)
     ]
     return PosedFeatures(
-        keyframe=arrays.image_id - 1,
+        keyframe=arrays.image_id[some] - 1,
         T_camera_world=poses_of(images),
         focal_px=np.array([image.camera.mean_focal_length() for image in images]),
         side_px=max(max(image.camera.width, image.camera.height) for image in images),
@@ -227,7 +245,7 @@ def posed_features(model: Any) -> PosedFeatures:
             [image.camera.focal_length_x / image.camera.focal_length_y for image in images]
         ),
         rays=rays,
-        point=arrays.point,
+        point=arrays.point[some],
         points=arrays.points,
     )
 

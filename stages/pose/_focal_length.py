@@ -55,7 +55,7 @@ def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
 
 
 def has_diverged(before: pycolmap.Reconstruction, after: pycolmap.Reconstruction) -> bool:
-    """Return whether an adjustment led away from likely focal lengths, without evidence.
+    """Return whether an adjustment led away from likely focal lengths without evidence.
 
     Measured on a slider: in two of four starts it fell to 2 % of the true one, and no further image
     got a pose.

@@ -18,6 +18,7 @@ from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._agreement import PosedFeatures, agreement, posed_features
+from stages.pose._mapping import FOCAL_RATIOS
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence
 from stages.pose._place_model import PlaceModel
@@ -53,9 +54,6 @@ ENOUGH_EXPLAINED = 0.5
 """Share of the matches that it is to explain."""
 AS_MANY = 0.1
 """Difference of such shares up to which the model with the smaller errors is the better one."""
-USUAL_FOCAL = (0.4, 2.5)
-"""Range of focal length over longer side, 103 to 23 degrees of view, outside which others are tried
-first. A wall seen while walking sideways also fits a telephoto lens."""
 PATIENCE = 4
 """Number of failed attempts from which a smaller share will do, as where most of the scene is too
 distant for points. Further attempts are less frequent."""
@@ -72,6 +70,9 @@ class InitialModel:
     """Share of the matches that became points."""
     error_px: float
     """Median residual; infinite if there are too few to tell."""
+    possible: bool
+    """Whether the mapper accepts its lens; otherwise it would never grow. Measured with a zoom
+    among its images: 26 times the true focal length."""
     convincing: bool
     """Whether it needs no comparison with others."""
 
@@ -80,11 +81,13 @@ class InitialModel:
         """Compare a model with the matches that it was made from."""
         posed = posed_features(place.model)
         verdict, explained = agreement(posed, pairs), _explained_share(posed, pairs)
-        usual = known_lens or USUAL_FOCAL[0] <= verdict.focal_px / verdict.side_px <= USUAL_FOCAL[1]
+        possible = FOCAL_RATIOS[0] <= verdict.focal_px / verdict.side_px <= FOCAL_RATIOS[1]
+        usual = possible and (known_lens or verdict.usual_lens)
         return cls(
             place=place,
             explained=explained,
             error_px=verdict.error_px or np.inf,
+            possible=possible,
             convincing=usual and explained >= ENOUGH_EXPLAINED and not verdict.doubtful,
         )
 
@@ -108,6 +111,7 @@ class Attempts:
 
     def best_of(self, candidates: list[InitialModel]) -> PlaceModel | None:
         """Return the best of some models that do not convince; None to wait for more keyframes."""
+        candidates = [one for one in candidates if one.possible]
         if not self.failed or not candidates:
             return None
         most = max(one.explained for one in candidates)

@@ -17,6 +17,7 @@ from stages.pose._near_points import near_points, near_points_of
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "FOCAL_RATIOS",
     "GROWN",
     "MAX_DISTORTION",
     "MIN_ANGLE_DEG",

@@ -19,6 +19,7 @@ from stages.pose._agreement import agreement, posed_features
 from stages.pose._baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._coverage import Coverage
+from stages.pose._doubts import Doubts
 from stages.pose._failure_reasons import enough_views, why_no_motion
 from stages.pose._focal_length import keeps_focal_length
 from stages.pose._front_end import FrontEnd
@@ -95,6 +96,7 @@ class Odometry(StructureFromMotion[C]):
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
         self._coverage = Coverage()
+        self._doubts = Doubts()
         self._warned_of: set[str] = set()
         self._examined = 0
         """Number of images of the place when the shape of its pixels was last examined."""
@@ -241,6 +243,8 @@ class Odometry(StructureFromMotion[C]):
             if verdict.doubtful:
                 until_s, why = keyframes.pts_ns[-1] / 1e9, verdict.reason(keyframes.pts_ns)
                 self.warn(f"the poses before {until_s:.1f} s are not reliable: {why}", lasting=True)
+        elif text := self._doubts.warning(model, self._models.pairs, keyframes):
+            self.warn(text)
         self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
         # Rare states are not worth a copy of all images in between.
         undistorted = self._undistorted if exact else None

@@ -203,6 +203,15 @@ def test_a_second_model_does_not_hide_its_bend_in_larger_errors(posed: PosedFeat
     assert not replace(right, contradicted=0.9).resolves(first)
 
 
+def test_an_unusual_lens_does_not_explain_a_bend(posed: PosedFeatures) -> None:
+    """The figures are those of two trajectories with a zoom, 4 and 15 % off."""
+    first = replace(agreement(posed, []), bent_px=0.102, error_px=0.097, focal_px=432, side_px=400)
+    second = replace(first, bent_px=0.035, focal_px=91)
+    assert not second.doubtful
+    assert not second.resolves(first)
+    assert replace(second, focal_px=250).resolves(first)
+
+
 def test_a_model_that_lost_its_points_is_doubted(posed: PosedFeatures) -> None:
     collapsed = replace(agreement(posed, []), kept_share=0.09)
     assert collapsed.doubtful

@@ -245,7 +245,9 @@ def test_a_place_begins_soon_after_a_look_around(seed: int) -> None:
 def test_a_model_of_few_matches_is_taken_only_after_several_attempts() -> None:
     def candidate(explained: float, error_px: float) -> InitialModel:
         place = PlaceModel(pycolmap.Reconstruction(), round(100 * explained))
-        return InitialModel(place=place, explained=explained, error_px=error_px, convincing=False)
+        return InitialModel(
+            place=place, explained=explained, error_px=error_px, possible=True, convincing=False
+        )
 
     poor, exact, rough = candidate(0.3, 0.01), candidate(0.85, 0.1), candidate(0.9, 0.3)
     assert Attempts(failed=0).best_of([exact]) is None
