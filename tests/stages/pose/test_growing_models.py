@@ -254,6 +254,9 @@ def test_a_model_of_few_matches_is_taken_only_after_several_attempts() -> None:
     assert Attempts(failed=1).best_of([poor, rough, exact]) is exact.place
     assert Attempts(failed=1).best_of([poor]) is None
     assert Attempts(failed=PATIENCE).best_of([poor]) is poor.place
+    impossible = replace(exact, possible=False)
+    assert Attempts(failed=PATIENCE).best_of([impossible]) is None
+    assert Attempts(failed=1).best_of([impossible, rough]) is rough.place
 
 
 def test_attempts_that_keep_failing_become_rare_but_do_not_end() -> None:
