@@ -5,8 +5,10 @@ The next clip then causes page faults that cost up to a third of its optical flo
 of flow and confidence, 5500 page faults, 15 to 40 ms a clip).
 
 Free memory is returned when the process is idle, or when there is much of it. A busy process keeps
-the rest: malloc chooses among free blocks without knowing which are resident, so that returned
-pages are soon touched again, and resident memory would vary by tens of MB over an hour.
+the free blocks within the heap: malloc chooses among them without knowing which are resident, so
+that returned pages are soon touched again, and resident memory would vary by tens of MB over an
+hour. It returns the end of the heap, though. That grows whenever more clips wait than ever before,
+as after a stall of the machine (measured: in steps of 4 to 7 MB, 33 to 44 MB in all).
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ M_TRIM_THRESHOLD, M_MMAP_MAX, M_ARENA_MAX = -1, -4, -8
 """Parameters of mallopt(3)."""
 MOST_KEPT_BYTES = 1 << 30
 """Largest amount of free memory kept at the end of the heap."""
+TRIMMING_BYTES = 1 << 17
+"""Size of a block that makes glibc examine the end of the heap when it is freed; 64 kB or more."""
 KEPT_S = 10.0
 """Time between two checks for memory to return, s."""
 SPARE_BYTES = 256 << 20
@@ -69,6 +73,17 @@ def _give_back_regularly() -> None:
         idle = time.process_time() - start_s < IDLE_SHARE * KEPT_S
         if idle or _free_bytes() > SPARE_BYTES:
             give_back()
+        else:
+            _shrink_heap()
+
+
+def _shrink_heap() -> None:
+    """Return only the free memory at the end of the heap; `malloc_trim` returns all free pages."""
+    libc = _glibc()
+    libc.malloc.restype = ctypes.c_void_p
+    libc.mallopt(M_TRIM_THRESHOLD, 0)
+    libc.free(ctypes.c_void_p(libc.malloc(ctypes.c_size_t(TRIMMING_BYTES))))
+    libc.mallopt(M_TRIM_THRESHOLD, MOST_KEPT_BYTES)
 
 
 def _free_bytes() -> float:

@@ -36,7 +36,12 @@ allocator.KEPT_S = 0.2
 allocator.keep_freed()
 held = lambda: int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 before = held()
-stage = threading.Thread(target=lambda: b"x" * (int(sys.argv[1]) << 20))
+def work():
+    global stays
+    peak = b"x" * (int(sys.argv[1]) << 20)
+    if sys.argv[3] == "within":
+        stays = b"x" * (2 << 20)
+stage = threading.Thread(target=work)
 stage.start()
 stage.join()
 end = time.monotonic() + 1
@@ -48,13 +53,19 @@ print(held() - before >> 20)
 
 
 @pytest.mark.parametrize(
-    ("peak_mb", "then", "kept_mb"), [(40, "idle", 0), (40, "busy", 40), (300, "busy", 0)]
+    ("peak_mb", "then", "where", "kept_mb"),
+    [
+        (40, "busy", "within", 40),
+        (40, "idle", "within", 0),
+        (300, "busy", "within", 0),
+        (40, "busy", "end", 0),
+    ],
 )
-def test_a_peak_in_a_thread_stays_only_if_it_is_small_and_the_process_busy(
-    peak_mb: int, then: str, kept_mb: int
+def test_a_peak_in_a_thread_stays_only_if_it_is_small_and_within_the_heap_of_a_busy_process(
+    peak_mb: int, then: str, where: str, kept_mb: int
 ) -> None:
-    held_mb = int(subprocess.check_output([sys.executable, "-c", PEAK, str(peak_mb), then]))
-    assert held_mb == pytest.approx(kept_mb, abs=8)
+    command = [sys.executable, "-c", PEAK, str(peak_mb), then, where]
+    assert int(subprocess.check_output(command)) == pytest.approx(kept_mb, abs=8)
 
 
 def _measured(how: str) -> tuple[int, int]:
