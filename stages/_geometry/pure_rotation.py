@@ -63,7 +63,9 @@ def fit_rotation_zoom(
     # Parameters: rotation vector, log zoom, log(f / side), radial distortion.
     x = np.zeros(6)
     x[4] = np.log(focal_px / side) if focal_px else FOCAL_PRIOR[0]
-    x[:3] = cv2.Rodrigues(_align_directions(a, b, np.exp(x[4]) * side))[0].ravel()
+    # From no zoom, a factor of 1.5 or more may not converge.
+    x[3] = np.log(_spread(b) / _spread(a))
+    x[:3] = cv2.Rodrigues(_align_directions(a, b / np.exp(x[3]), np.exp(x[4]) * side))[0].ravel()
     prior_mean = x[4]
     prior_weight = np.array([0, 0, 0, 0, 1e6 if focal_px else FOCAL_PRIOR[1] ** -2, 0])
     prior_weight[5] = DISTORTION_DEVIATION**-2
@@ -102,6 +104,11 @@ def fit_rotation_zoom(
         zoom=float(np.exp(x[3])),
         residual_px=residual,
     )
+
+
+def _spread(points: Array) -> float:
+    """Return the median distance of points [N, 2] from their middle, px; at least 1."""
+    return max(float(np.median(np.linalg.norm(points - np.median(points, axis=0), axis=1))), 1.0)
 
 
 def _align_directions(a: Array, b: Array, f: float) -> Array:

@@ -25,12 +25,16 @@ __all__ = [
     "has_diverged",
     "has_prior",
     "keeps_focal_length",
+    "turns_farther",
 ]
 
 ENOUGH_TURN = np.radians(2.0)
 """RMS angle between the optical axes and their mean from which an estimate is better than a prior.
 Measured on rendered films: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
 that the model lacks, hence the margin."""
+LEAST_TURN, FARTHER = np.radians(1.0), 1.5
+"""Angle between an optical axis and the mean one, and its factor on that of all other images, from
+which an estimate of the focal length is to be repeated."""
 LEAST_EVIDENCE = 3.0
 """Value of `_evidence` below which a focal length is unknown. Measured on 48 models of rendered
 films that go straight: below, 13 of 23 are 8 to 132 % off; above, none more than 4.3 %."""
@@ -47,6 +51,13 @@ def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
 def determines_focal_length(model: pycolmap.Reconstruction) -> bool:
     """Return whether the camera of a model has turned enough to estimate its focal length well."""
     return model.num_reg_images() > 1 and _rms(_axes_and_centers(model)[0]) >= ENOUGH_TURN
+
+
+def turns_farther(model: pycolmap.Reconstruction, image_id: int) -> bool:
+    """Return whether the camera of an image has turned much farther than that of any other."""
+    angles = np.linalg.norm(_axes_and_centers(model)[0], axis=1)
+    own = np.array(model.reg_image_ids()) == image_id
+    return bool(angles[own].item() > max(LEAST_TURN, FARTHER * angles[~own].max()))
 
 
 def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:

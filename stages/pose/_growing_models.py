@@ -29,18 +29,17 @@ from stages.pose._initialization import (
     NEWEST,
     Attempts,
     InitialModel,
-    initial_pairs,
     only_turns,
+    pairs_to_begin,
     repair_beginning,
-    shows_parallax,
 )
 from stages.pose._lenses import Lenses
 from stages.pose._loops import (
-    LOOP,
     RECENT,
     drifted_loop,
     early_end,
     end_times,
+    has_come_back,
     jumps,
     plausible,
     returns_to,
@@ -89,9 +88,6 @@ adjusted together with all others."""
 REFINED_SHARE = 0.1
 """Share by which a model grows after a loop before it is refined as a whole. Measured on a
 walk through four rooms and back: at most 0.04 % off, with 0.2 0.07 %."""
-LOOP_WAIT = 2
-"""Number of keyframes after the first match of a loop until it counts. Too few points are shared
-at first: the next keyframes would close the loop, and discard an adjustment that is running."""
 MEANWHILE = 0.04
 """Share by which a model that is not `SMALL` grows while it is adjusted in the background. That
 takes 5 ms an image, and so an eighth of a second for each new one. Measured on four rooms: at most
@@ -346,6 +342,7 @@ class GrowingModels:
         if count >= (1 + MEANWHILE) * place.refined_at:
             self._apply_adjustment(place, keyframes, row - 1)
         closed = False
+        self._lenses.follow_zoom(place.model, keyframes, self.features, pairs, row, newest=True)
         xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
         if loop := drifted_loop(place.model, keyframes, row, pairs, xy, camera, seed=self._seed):
             closed = self._close(place, keyframes, loop, row)
@@ -364,15 +361,17 @@ class GrowingModels:
         for other in sorted(self._partners(row)):
             if other not in posed and row - RETRIED <= other < row:
                 self._register_earlier(place, keyframes, other, row)
-        place.loop |= self._revisits(row - LOOP_WAIT) and not self._revisits(row - LOOP_WAIT - 1)
+        place.loop |= has_come_back(self.pairs, row)
         share = REFINED_SHARE if place.loop and self._exact else GROWN - 1
         count = place.model.num_reg_images()
-        if self._exact and GROWN * place.converged_at <= count <= SMALL:
+        # After a straight way, the first turn shows that focal length and depth are wrong.
+        turned = not young and self._lenses.is_outdated(place.model, row)
+        if self._exact and count <= SMALL and (turned or count >= GROWN * place.converged_at):
             self._converge_with_new_points(place, keyframes, row)
         elif young:
             place.refined_at = count
             place.settle(refine_intrinsics=self._refines)
-        elif closed or count >= (1 + share) * place.refined_at:
+        elif closed or turned or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
         if self._exact and count <= SMALL:
             self._extend_back(place, keyframes, row, TURNED_BACK)
@@ -382,7 +381,9 @@ class GrowingModels:
         self, place: PlaceModel, keyframes: Keyframes, earlier: int, row: int
     ) -> bool:
         """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
-        mapper = self._located(place, keyframes, self._pairs_around(earlier, row), earlier)
+        pairs = self._pairs_around(earlier, row)
+        self._lenses.follow_zoom(place.model, keyframes, self.features, pairs, earlier)
+        mapper = self._located(place, keyframes, pairs, earlier)
         if mapper is None:
             return False
         self._extend(place, mapper, keyframes, earlier, adjust=True)
@@ -462,10 +463,6 @@ class GrowingModels:
         """Return the earlier keyframes that match one."""
         return [pair.i for pair in self.pairs if pair.j == row]
 
-    def _revisits(self, row: int) -> bool:
-        """Return whether a keyframe matches one from long before."""
-        return any(row - i > LOOP for i in self._partners(row))
-
     def _pairs_until(self, row: int) -> list[Pair]:
         return [pair for pair in self.pairs if pair.j <= row]
 
@@ -540,11 +537,10 @@ class GrowingModels:
         """Begin a model of the newest keyframes without a pose; return whether it succeeds."""
         start = max(self._posed(), default=-1) + 1
         # Where no state is to be seen early, the first one need not be hurried.
-        if row + 1 - start < (FIRST if self._exact else NEWEST):
-            self._attempts = Attempts()
-            return False
-        pairs = initial_pairs(self.pairs, start, row)
-        if not shows_parallax(pairs, row, partial(self.evidence, keyframes), keyframes):
+        least, evidence = FIRST if self._exact else NEWEST, partial(self.evidence, keyframes)
+        unposed = range(start, row + 1)
+        pairs = pairs_to_begin(keyframes, self.features, self.pairs, unposed, least, evidence)
+        if not pairs:
             self._attempts = Attempts()
             return False
         if not self._attempts.due():

@@ -18,11 +18,13 @@ from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._agreement import PosedFeatures, agreement, posed_features
+from stages.pose._features import Features
 from stages.pose._mapping import FOCAL_RATIOS
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence
 from stages.pose._place_model import PlaceModel
 from stages.pose._turns import turns_on_the_spot
+from stages.pose._zoom import end_of_zoom
 
 pycolmap = later("pycolmap")
 
@@ -32,10 +34,9 @@ __all__ = [
     "NEWEST",
     "Attempts",
     "InitialModel",
-    "initial_pairs",
     "only_turns",
+    "pairs_to_begin",
     "repair_beginning",
-    "shows_parallax",
 ]
 
 FIRST, NEWEST = 5, 6
@@ -141,21 +142,46 @@ def repair_beginning(
         vars(place).update(vars(other))
 
 
-def shows_parallax(
-    pairs: list[Pair],
-    row: int,
-    evidence: Callable[[list[Pair]], ParallaxEvidence],
+def pairs_to_begin(
     keyframes: Keyframes,
-) -> bool:
-    """Return whether the `initial_pairs` up to a keyframe are worth an attempt.
+    features: list[Features],
+    pairs: list[Pair],
+    rows: range,
+    least: int,
+    evidence: Callable[[list[Pair]], ParallaxEvidence],
+) -> list[Pair]:
+    """Return the pairs to begin a model with; none if they are not worth an attempt.
 
-    They are not while the camera still turns on the spot: attempts then take long, and fail.
+    They are not while the camera still turns on the spot: attempts then take long, and fail. Those
+    before the end of a zoom are left out, since the first model has a single focal length.
+
+    Args:
+        keyframes: All keyframes.
+        features: Their features.
+        pairs: Their verified matches.
+        rows: The newest keyframes, which have no pose.
+        least: Number of them that are needed.
+        evidence: Tests some pairs for parallax.
     """
-    newest = evidence([pair for pair in pairs if (pair.i, pair.j) == (row - 2, row)])
-    if newest.no_parallax and newest.moved_px > TURNING * max(keyframes.images.shape[1:3]):
-        return False
-    widest = sorted(pairs, key=lambda pair: pair.i - pair.j)[:JUDGED]
-    return bool(widest) and not evidence(widest).no_parallax
+
+    def has_parallax(some: list[Pair]) -> bool:
+        widest = sorted(some, key=lambda pair: pair.i - pair.j)[:JUDGED]
+        return bool(widest) and not evidence(widest).no_parallax
+
+    if len(rows) < least:
+        return []
+    row = rows[-1]
+    chosen = _initial_pairs(pairs, rows[0], row)
+    newest = evidence([pair for pair in chosen if (pair.i, pair.j) == (row - 2, row)])
+    turns = newest.no_parallax and newest.moved_px > TURNING * max(keyframes.images.shape[1:3])
+    if turns or not has_parallax(chosen):
+        return []
+    first = min(pair.i for pair in chosen)
+    between = [pair for pair in pairs if first <= pair.i and pair.j <= row]
+    if keyframes.intrinsics is None and (start := end_of_zoom(between, features, has_parallax)):
+        chosen = [pair for pair in chosen if pair.i >= start]
+        return chosen if row + 1 - start >= least and has_parallax(chosen) else []
+    return chosen
 
 
 def only_turns(model: pycolmap.Reconstruction) -> bool:
@@ -170,7 +196,7 @@ def only_turns(model: pycolmap.Reconstruction) -> bool:
     return wide.num_points3D() < INITIAL_INLIERS
 
 
-def initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:
+def _initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:
     """Return the pairs to begin a model with, among the keyframes from `start` to `row`.
 
     They are those of the newest keyframes, and of earlier ones that share much with the last: where

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from typing import Any
 
 import numpy as np
@@ -9,15 +10,22 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._cameras import FOCAL_GUESS, given_camera, unknown_camera
-from stages.pose._focal_length import determines_focal_length
+from stages.pose._features import Features
+from stages.pose._focal_length import determines_focal_length, turns_farther
+from stages.pose._matching import Pair
+from stages.pose._zoom import camera_after
 
 pycolmap = later("pycolmap")
 
 __all__ = ["Lenses"]
 
+ZOOMED = 1 << 24
+"""Id of the first camera that a zoom leads to. Those of shots are given out when keyframes arrive,
+and no id may depend on how many arrive together."""
+
 
 class Lenses:
-    """One camera for each shot, or for each camera matrix that the source gives.
+    """One camera for each shot and each step of a zoom, or for each matrix that the source gives.
 
     A shot begins with the estimate of the one before: after a lost connection it is the same lens.
     Within a shot, a focal length that one model has determined is the prior of later ones.
@@ -29,6 +37,8 @@ class Lenses:
         self._determined: set[int] = set()
         self._ids: dict[str, int] = {}
         self._estimates: dict[int, Array] = {}
+        self._changes: list[tuple[int, int, int]] = []
+        """Shot, source index, and the id of the camera from there on; ascending."""
 
     def of(self, keyframes: Keyframes, guess: float = FOCAL_GUESS) -> list[pycolmap.Camera]:
         """Return the camera of each keyframe, with its latest estimate.
@@ -37,24 +47,77 @@ class Lenses:
         """
         height, width = keyframes.images.shape[1:3]
         cameras: dict[int, pycolmap.Camera] = {}
-        numbers = []
-        for row, shot in enumerate(keyframes.shot.tolist()):
-            K = None if keyframes.intrinsics is None else keyframes.intrinsics[row].ravel()
-            key = f"shot {shot}" if K is None else " ".join(map(repr, K.tolist()))
-            number = self._ids.setdefault(key, len(self._ids) + 1)
-            numbers.append(number)
+        numbers: list[int] = []
+        for row in range(len(keyframes.index)):
+            numbers.append(number := self._id(keyframes, row))
             if number in cameras:
                 continue
-            if K is None:
+            known = [number] if number in self._estimates else []
+            if keyframes.intrinsics is None:
                 cameras[number] = unknown_camera(number, (width, height), guess, self.fov_deg)
                 cameras[number].has_prior_focal_length |= number in self._determined
-                known = [earlier for earlier in self._estimates if earlier <= number]
+                before = [one for one in numbers if one in self._estimates]
+                known = before or sorted(one for one in self._estimates if one < number)
             else:
+                K = keyframes.intrinsics[row].ravel()
                 cameras[number] = given_camera(number, K, (width, height))
-                known = [number] if number in self._estimates else []
             if known:
-                cameras[number].params = self._estimates[max(known)]
+                cameras[number].params = self._estimates[known[-1]]
         return [cameras[number] for number in numbers]
+
+    def follow_zoom(
+        self,
+        model: pycolmap.Reconstruction,
+        keyframes: Keyframes,
+        features: list[Features],
+        pairs: list[Pair],
+        row: int,
+        *,
+        newest: bool = False,
+    ) -> None:
+        """Give a keyframe the camera of its nearest match in a model, or a new one after a zoom.
+
+        Args:
+            model: Model without the keyframe.
+            keyframes: All keyframes.
+            features: Their features.
+            pairs: Verified matches.
+            row: The keyframe.
+            newest: Whether the later keyframes of its shot get the same camera.
+        """
+        posed = {image_id - 1 for image_id in model.reg_image_ids()}
+        own = [pair for pair in pairs if row in (pair.i, pair.j) and posed & {pair.i, pair.j}]
+        if keyframes.intrinsics is not None or not own:
+            return
+        pair = min(own, key=lambda pair: pair.j - pair.i)
+        beside = pair.i + pair.j - row
+        number = self._id(keyframes, beside)
+        if camera := camera_after(model, features, pair, row):
+            new = max([ZOOMED - 1, *self._estimates]) + 1
+            self._determined |= {new} if number in self._determined else set()
+            number, self._estimates[new] = new, np.array(camera.params)
+        elif keyframes.shot[beside] != keyframes.shot[row]:
+            return
+        if number == self._id(keyframes, row):
+            return
+        if not newest and row + 1 < len(keyframes.index):
+            self._change(keyframes, row + 1, self._id(keyframes, row + 1))
+        self._change(keyframes, row, number)
+
+    def _id(self, keyframes: Keyframes, row: int) -> int:
+        """Return the id of the camera of a keyframe."""
+        shot = int(keyframes.shot[row])
+        if keyframes.intrinsics is not None:
+            key = " ".join(map(repr, keyframes.intrinsics[row].ravel().tolist()))
+            return self._ids.setdefault(key, len(self._ids) + 1)
+        number = self._ids.setdefault(f"shot {shot}", len(self._ids) + 1)
+        count = bisect(self._changes, (shot, int(keyframes.index[row]) + 1))
+        changed = count and self._changes[count - 1][0] == shot
+        return self._changes[count - 1][2] if changed else number
+
+    def _change(self, keyframes: Keyframes, row: int, number: int) -> None:
+        at = int(keyframes.shot[row]), int(keyframes.index[row])
+        self._changes = sorted([*(one for one in self._changes if one[:2] != at), (*at, number)])
 
     def update(self, model: pycolmap.Reconstruction) -> None:
         """Take over the estimates of a model."""
@@ -64,12 +127,24 @@ class Lenses:
         if numbers - self._determined and determines_focal_length(model):
             self._determined |= numbers
 
+    def is_outdated(self, model: pycolmap.Reconstruction, row: int) -> bool:
+        """Return whether a new keyframe says more about an unknown focal length than all before."""
+        camera = model.image(row + 1).camera
+        known = camera.has_prior_focal_length or camera.camera_id in self._determined
+        return not known and (determines_focal_length(model) or turns_farther(model, row + 1))
+
     def snapshot(self) -> dict[str, Any]:
         """Return the cameras as plain data."""
         estimates = {str(number): params for number, params in self._estimates.items()}
-        return {"ids": dict(self._ids), "estimates": estimates, "known": sorted(self._determined)}
+        return {
+            "ids": dict(self._ids),
+            "estimates": estimates,
+            "known": sorted(self._determined),
+            "changes": [list(change) for change in self._changes],
+        }
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot."""
         self._ids, self._determined = dict(state["ids"]), set(state["known"])
         self._estimates = {int(number): params for number, params in state["estimates"].items()}
+        self._changes = [tuple(change) for change in state["changes"]]

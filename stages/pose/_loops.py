@@ -30,6 +30,7 @@ __all__ = [
     "drifted_loop",
     "early_end",
     "end_times",
+    "has_come_back",
     "jumps",
     "plausible",
     "returns_to",
@@ -39,6 +40,9 @@ __all__ = [
 
 LOOP = 16
 """Distance of two matching keyframes from which the camera has come back."""
+LOOP_WAIT = 2
+"""Number of keyframes after the first match of a loop until it counts. Too few points are shared
+at first: the next keyframes would close the loop, and discard an adjustment that is running."""
 RECENT = 8
 """Number of keyframes before a new one that are the recent end of a loop."""
 FITS = 0.5
@@ -129,6 +133,12 @@ def drifted_loop(
         T_world_camera=early.T_world_camera,
         scale=float(np.median(ratio)) if tracked and len(ratio) >= LEAST_COMMON else None,
     )
+
+
+def has_come_back(pairs: list[Pair], row: int) -> bool:
+    """Return whether matches with keyframes from long before began `LOOP_WAIT` before this one."""
+    revisits = {pair.j for pair in pairs if pair.j - pair.i > LOOP}
+    return row - LOOP_WAIT in revisits and row - LOOP_WAIT - 1 not in revisits
 
 
 def jumps(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> bool:

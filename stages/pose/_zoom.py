@@ -1,0 +1,126 @@
+"""Distinguishes a zoom from a step ahead.
+
+Both enlarge the picture, but a step enlarges what is near more than what is far. So a keyframe is
+located twice among known points: with the focal length of a neighbor, and with a free one. Before a
+place has points, a zoom shows as keyframes that differ in scale without parallax. In front of a
+flat wall the two look the same, and the camera is taken to move.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from functools import partial
+from itertools import groupby
+
+import numpy as np
+
+from pipeline.contract import Array
+from pipeline.errors import later
+from stages.pose._features import Features
+from stages.pose._mapping import FOCAL_RATIOS, POSE_ERROR_PX
+from stages.pose._matching import Pair
+
+pycolmap = later("pycolmap")
+
+__all__ = ["camera_after", "end_of_zoom"]
+
+LEAST_POINTS, MOST_POINTS = 30, 150
+"""Numbers of points among which a keyframe is located."""
+LEAST_ZOOM = 0.02
+"""Smallest change of the logarithm of the focal length that counts."""
+SIGNIFICANT, INDEPENDENT = 15.0, 100
+"""Gain in the squared error, in multiples of that of one point, from which a free focal length is
+better, and the most points that count for it. Measured: up to 6 on twelve real clips without a
+zoom; at least 22 for a rendered zoom of 5 %."""
+SIGNIFICANT_IN_TURN = 100.0
+"""The same for a change that a turn may explain: after a straight way, the focal length may still
+be wrong. Measured in such turns: changes of up to half the angle in rad, with gains of up to 64."""
+WORSE = 2.0
+"""Factor on the error of the neighbor up to which a zoom explains a keyframe. Otherwise free focal
+lengths would absorb the errors of a wrong model, and hide them."""
+SCALED = 0.04
+"""Change of the logarithm of the scale from which two keyframes are tested for parallax."""
+
+
+def camera_after(
+    model: pycolmap.Reconstruction, features: list[Features], pair: Pair, row: int
+) -> pycolmap.Camera | None:
+    """Return the camera of a keyframe whose focal length differs from that of another; else None.
+
+    Args:
+        model: Model that holds the other keyframe; image id i + 1 is keyframe i.
+        features: Features of each keyframe.
+        pair: Matches of the two.
+        row: The keyframe.
+    """
+    there, here = pair.inliers.T if row == pair.j else pair.inliers.T[::-1]
+    other = pair.i + pair.j - row
+    beside = model.image(other + 1)
+    known = np.flatnonzero(np.isin(there, beside.get_observation_point2D_idxs()))
+    if len(known) < LEAST_POINTS:
+        return None
+    known = known[:: 1 + len(known) // MOST_POINTS]
+    xyz = np.array([model.point3D(beside.point2D(k).point3D_id).xyz for k in there[known].tolist()])
+    start = beside.cam_from_world()
+    located = partial(_located, start, features[row].xy[here[known]].astype(np.float64), xyz)
+    camera = copy(beside.camera)
+    pose, free_px = located(camera, free=True)
+    share = camera.focal_length / max(camera.width, camera.height)
+    if not FOCAL_RATIOS[0] <= share <= FOCAL_RATIOS[1]:
+        return None
+    zoom = abs(np.log(camera.focal_length / beside.camera.focal_length))
+    usual_px = _error_px(start, features[other].xy[there[known]], xyz, beside.camera)
+    if zoom < LEAST_ZOOM or free_px > WORSE * usual_px:
+        return None
+    _, fixed_px = located(beside.camera, free=False)
+    gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
+    turn = pose.rotation.angle_to(start.rotation)
+    needed = SIGNIFICANT_IN_TURN if zoom < LEAST_ZOOM + turn else SIGNIFICANT
+    return camera if gain > needed * free_px**2 else None
+
+
+def end_of_zoom(
+    pairs: list[Pair], features: list[Features], has_parallax: Callable[[list[Pair]], bool]
+) -> int:
+    """Return the keyframe at which the last zoom among some pairs has ended; 0 without one."""
+    steps = {pair.j: pair for pair in pairs if pair.j == pair.i + 1}
+
+    def zooms_to(row: int) -> bool:
+        return row in steps and _is_scaled(steps[row], features) and not has_parallax([steps[row]])
+
+    backwards = range(max(steps, default=0), min(steps, default=1) - 1, -1)
+    for rows in (list(rows) for zooms, rows in groupby(backwards, zooms_to) if zooms):
+        # Steps towards distant things show their parallax only together.
+        within = [pair for pair in pairs if rows[-1] - 1 <= pair.i and pair.j <= rows[0]]
+        if not has_parallax(within):
+            return rows[0]
+    return 0
+
+
+def _is_scaled(pair: Pair, features: list[Features]) -> bool:
+    """Return whether the matches of a pair are farther apart in one image than in the other."""
+    spreads = [
+        features[row].xy[keypoints].var(axis=0).sum()
+        for row, keypoints in zip((pair.i, pair.j), pair.inliers.T, strict=True)
+    ]
+    return bool(abs(np.log(spreads[0] / spreads[1])) > 2 * SCALED)
+
+
+def _located(
+    start: pycolmap.Rigid3d, xy: Array, xyz: Array, camera: pycolmap.Camera, *, free: bool
+) -> tuple[pycolmap.Rigid3d, float]:
+    """Return the pose that shows points [N, 3] at pixels [N, 2], and its `_error_px`.
+
+    With `free`, the focal length of the camera is refined in place.
+    """
+    options = pycolmap.AbsolutePoseRefinementOptions(refine_focal_length=free)
+    found = pycolmap.refine_absolute_pose(start, xy, xyz, np.ones(len(xy), bool), camera, options)
+    pose = start if found is None else found["cam_from_world"]
+    return pose, _error_px(pose, xy, xyz, camera)
+
+
+def _error_px(pose: pycolmap.Rigid3d, xy: Array, xyz: Array, camera: pycolmap.Camera) -> float:
+    """Return the mean truncated distance of pixels [N, 2] from the images of points [N, 3]."""
+    error_px = np.linalg.norm(camera.img_from_cam(pose * xyz) - xy, axis=1)
+    return float(np.fmin(error_px, POSE_ERROR_PX).mean())
