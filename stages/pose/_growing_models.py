@@ -161,19 +161,24 @@ class GrowingModels:
         """Number of newest keyframes without a pose."""
         return len(self.index) - max(self._posed(), default=-1) - 1
 
-    def add(self, keyframes: Keyframes) -> None:
+    def add(
+        self, keyframes: Keyframes, matched: tuple[list[Features], list[Pair]] | None = None
+    ) -> None:
         """Add the keyframes that are new.
 
         Args:
             keyframes: All keyframes so far. Earlier ones may be missing; if others were inserted
                 between them, everything begins again.
+            matched: The features and verified matches of all of them, if these are known.
         """
         self._refines = self._refines_given or keyframes.intrinsics is None
         if self._snapshot is not None:
             self._restore(self._snapshot, keyframes)
             self._snapshot = None
         new = self._take_over(keyframes)
-        if len(new):
+        if matched is not None:
+            self.features, self.pairs = list(matched[0]), list(matched[1])
+        elif len(new):
             self._match(keyframes, new)
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
@@ -301,10 +306,8 @@ class GrowingModels:
 
     def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
         """Return the model that the matches and these poses determine."""
-        return triangulate(self._database(keyframes), T_camera_world, seed=self._seed, rows=rows)
-
-    def _database(self, keyframes: Keyframes) -> Any:
-        return fill_database(self.features, self._lenses.of(keyframes), self.pairs)
+        database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
+        return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
 
     def _match(self, keyframes: Keyframes, new: Array) -> None:
         """Match new keyframes to their neighbors, and to distant ones that look alike."""

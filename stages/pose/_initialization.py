@@ -21,7 +21,7 @@ from stages.pose._agreement import PosedFeatures, agreement, posed_features
 from stages.pose._features import Features
 from stages.pose._mapping import FOCAL_RATIOS
 from stages.pose._matching import Pair
-from stages.pose._parallax import ParallaxEvidence
+from stages.pose._parallax import ParallaxEvidence, has_parallax
 from stages.pose._place_model import PlaceModel
 from stages.pose._turns import turns_on_the_spot
 from stages.pose._zoom import end_of_zoom
@@ -43,8 +43,6 @@ FIRST, NEWEST = 5, 6
 """Numbers of keyframes without a pose from which a model is attempted, and that later attempts use.
 Measured on 18 rendered films: with 6 keyframes, the focal length is 2 % off either way, and the
 sixth takes 0.2 s instead of 0.7 s; the best model of 5 is wrong in one film."""
-JUDGED = 4
-"""Number of their pairs, those farthest apart, that must show parallax."""
 TURNING = 0.15
 """Image motion without parallax, as a share of the longer side, from which the camera turns."""
 INITIAL_INLIERS = 60
@@ -163,24 +161,19 @@ def pairs_to_begin(
         least: Number of them that are needed.
         evidence: Tests some pairs for parallax.
     """
-
-    def has_parallax(some: list[Pair]) -> bool:
-        widest = sorted(some, key=lambda pair: pair.i - pair.j)[:JUDGED]
-        return bool(widest) and not evidence(widest).no_parallax
-
     if len(rows) < least:
         return []
     row = rows[-1]
     chosen = _initial_pairs(pairs, rows[0], row)
     newest = evidence([pair for pair in chosen if (pair.i, pair.j) == (row - 2, row)])
     turns = newest.no_parallax and newest.moved_px > TURNING * max(keyframes.images.shape[1:3])
-    if turns or not has_parallax(chosen):
+    if turns or not has_parallax(chosen, evidence):
         return []
     first = min(pair.i for pair in chosen)
     between = [pair for pair in pairs if first <= pair.i and pair.j <= row]
-    if keyframes.intrinsics is None and (start := end_of_zoom(between, features, has_parallax)):
+    if keyframes.intrinsics is None and (start := end_of_zoom(between, features, evidence)):
         chosen = [pair for pair in chosen if pair.i >= start]
-        return chosen if row + 1 - start >= least and has_parallax(chosen) else []
+        return chosen if row + 1 - start >= least and has_parallax(chosen, evidence) else []
     return chosen
 
 

@@ -17,11 +17,27 @@ from stages.pose._zoom import camera_after
 
 pycolmap = later("pycolmap")
 
-__all__ = ["Lenses"]
+__all__ = ["Lenses", "has_zoomed", "zoom_warning"]
 
 ZOOMED = 1 << 24
 """Id of the first camera that a zoom leads to. Those of shots are given out when keyframes arrive,
 and no id may depend on how many arrive together."""
+
+
+def has_zoomed(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the images of a model were taken before and after a zoom."""
+    numbers = {model.image(image_id).camera_id for image_id in model.reg_image_ids()}
+    return len(numbers) > 1 and max(numbers) >= ZOOMED
+
+
+def zoom_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about a zoom; empty if there is none."""
+    if not has_zoomed(model):
+        return ""
+    return (
+        "the camera zooms; its focal length is followed, but where it zooms slowly or while it "
+        "moves, lengths can be some percent off"
+    )
 
 
 class Lenses:

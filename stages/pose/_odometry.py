@@ -24,6 +24,7 @@ from stages.pose._failure_reasons import enough_views, why_no_motion
 from stages.pose._focal_length import keeps_focal_length
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
+from stages.pose._lenses import has_zoomed
 from stages.pose._loops import twins_warning
 from stages.pose._places import select, with_largest
 from stages.pose._structure import (
@@ -81,7 +82,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 17
+    version = 18
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -195,7 +196,8 @@ class Odometry(StructureFromMotion[C]):
         matched = MatchedKeyframes(features=models.features, pairs=models.pairs, evidence=evidence)
         grown = Attempt(matched=matched, models=models.all, masked=masked, turned=models.turned)
         enough = enough_views(grown.views, count)
-        stays = enough and not self._maps_again(count)
+        # Other strategies would take a zoom for a step ahead.
+        stays = enough and (has_zoomed(models.all[0]) or not self._maps_again(count))
         known = stays or keyframes.intrinsics is not None or keeps_focal_length(models.all[0])
         if known or focal_deviation(models.all[0]) < MOST_DEVIATION:
             yield grown

@@ -7,6 +7,7 @@ explained by a pure rotation and zoom?
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import cv2
@@ -18,10 +19,12 @@ from stages.pose._epipolar import sampson
 from stages.pose._features import Features
 from stages.pose._matching import Pair
 
-__all__ = ["ParallaxEvidence", "parallax_evidence"]
+__all__ = ["ParallaxEvidence", "has_parallax", "parallax_evidence"]
 
 PAIRS = 30
 MATCHES = 250
+JUDGED = 4
+"""Number of the pairs of a few keyframes, those farthest apart, that must show parallax."""
 NOISE = 5.0
 """A match is unexplained if its residual exceeds this multiple of the pair's noise, the median
 distance of its matches from their epipolar lines: 3.4 deviations, 0.4 % of pure noise."""
@@ -80,6 +83,12 @@ def parallax_evidence(
         moved_px=float(moved),
         pairs=len(rows),
     )
+
+
+def has_parallax(pairs: list[Pair], evidence: Callable[[list[Pair]], ParallaxEvidence]) -> bool:
+    """Return whether those of some pairs that are farthest apart give `evidence` of parallax."""
+    widest = sorted(pairs, key=lambda pair: pair.i - pair.j)[:JUDGED]
+    return bool(widest) and not evidence(widest).no_parallax
 
 
 def _points(i: int, j: int, features: list[Features], matches: Array) -> tuple[Array, Array]:

@@ -91,7 +91,8 @@ def _sample(model: pycolmap.Reconstruction) -> pycolmap.Reconstruction | None:
     """Return a small model of the images in which one camera turns most; None if too few."""
     ids = np.sort(model.reg_image_ids())
     cameras = np.array([model.image(one).camera_id for one in ids])
-    ids = ids[cameras == np.bincount(cameras).argmax()]
+    numbers, counts = np.unique(cameras, return_counts=True)
+    ids = ids[cameras == numbers[counts.argmax()]]
     if len(ids) < LEAST_IMAGES:
         return None
     steps = np.diff(poses_of(map(model.image, ids))[:, :3, :3], axis=0)

@@ -7,7 +7,8 @@ A camera that does not turn needs its field of view, see `_focal_length.py`.
 
 If the first attempt leaves out more than a twentieth of the keyframes of its shots, others follow:
 a separate focal length for every keyframe (for a lens that zoomed), then all pairs with twice the
-features. The best attempt is used, the first on a tie.
+features. The best attempt is used, the first on a tie. If it disagrees with its images, and these
+show a zoom, they are added one by one as in a growing place: see `_zoom.py`.
 
 A camera that is static, or only rotates or zooms, is detected before mapping, since COLMAP would
 register it: see `_static_camera.py` and `_parallax.py`.
@@ -46,7 +47,9 @@ from stages.pose._failure_reasons import (
 from stages.pose._features import Features
 from stages.pose._focal_length import focal_warning
 from stages.pose._front_end import FrontEnd
+from stages.pose._growing_models import GrowingModels
 from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
+from stages.pose._lenses import has_zoomed, zoom_warning
 from stages.pose._loops import twins_warning
 from stages.pose._mapping import fill_database, map_globally, map_incrementally
 from stages.pose._matching import Pair, choose_pairs, verify
@@ -58,6 +61,7 @@ from stages.pose._places import join_places, reconstruct_places, select
 from stages.pose._same_place import keep_one_place, show_one_place
 from stages.pose._turn_warning import turn_warning
 from stages.pose._views import views_from
+from stages.pose._zoom import end_of_zoom
 
 pycolmap = later("pycolmap")
 
@@ -167,7 +171,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 8
+    version = 9
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -271,12 +275,13 @@ class StructureFromMotion(ColmapStage[C]):
         *,
         pixels: bool = True,
     ) -> None:
-        """Report an unknown focal length; in a video, turns on the spot and squeezed `pixels`."""
+        """Report an unknown focal length; in a video, zooms, turns and squeezed `pixels`."""
         if text := focal_warning(model):
             # It does not last: a camera that still runs may turn later.
             self.warn(text)
         if keyframes.names:
             return
+        self._check("zoom", partial(zoom_warning, model))
         self._check("turn", partial(turn_warning, views))
         if pixels and keyframes.intrinsics is None:
             self._check("pixels", partial(aspect_warning, model))
@@ -428,6 +433,8 @@ class StructureFromMotion(ColmapStage[C]):
             The attempt, the keyframes that it used, and whether it refines intrinsics.
         """
         matched, refines = attempt.matched, self._refines_intrinsics(keyframes)
+        if zoomed := self._map_zoom(attempt, keyframes):
+            yield zoomed, keyframes, refines
         if verdict.jumps:
             # Places that look alike are far apart in time; neighbors suffice to connect the path.
             near = [pair for pair in matched.pairs if pair.j - pair.i <= NEAR]
@@ -453,6 +460,30 @@ class StructureFromMotion(ColmapStage[C]):
             keep_prior=keyframes.intrinsics is None,
         )
         yield Attempt(matched=matched, models=models), keyframes, refines
+
+    def _map_zoom(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
+        """Map the keyframes of a video in order, with their zooms; None if they show none."""
+        if keyframes.intrinsics is not None or keyframes.names or has_zoomed(attempt.models[0]):
+            return None
+        features, pairs = attempt.matched.features, attempt.matched.pairs
+        size = keyframes.images.shape[2], keyframes.images.shape[1]
+        evidence = partial(parallax_evidence, features=features, size=size, focal_px=None)
+        if not end_of_zoom(pairs, features, evidence):
+            return None
+        models = GrowingModels(
+            front_end=self.front_end,
+            features=self.most(len(keyframes.index)),
+            overlap=self.config.overlap,
+            angle_deg=self.config.init_angle_deg,
+            refine_intrinsics=True,
+            exact=True,
+            seed=self.context.seed,
+            fov_deg=self.config.fov_deg,
+        )
+        models.add(keyframes, (features, pairs))
+        if not (models.all and has_zoomed(models.all[0])):
+            return None
+        return replace(attempt, models=models.all, turned=models.turned)
 
     def _map_again(
         self, keyframes: Keyframes, matched: MatchedKeyframes, *, refines: bool, parallax: float

@@ -20,6 +20,7 @@ from pipeline.errors import later
 from stages.pose._features import Features
 from stages.pose._mapping import FOCAL_RATIOS, POSE_ERROR_PX
 from stages.pose._matching import Pair
+from stages.pose._parallax import ParallaxEvidence, has_parallax
 
 pycolmap = later("pycolmap")
 
@@ -81,19 +82,20 @@ def camera_after(
 
 
 def end_of_zoom(
-    pairs: list[Pair], features: list[Features], has_parallax: Callable[[list[Pair]], bool]
+    pairs: list[Pair], features: list[Features], evidence: Callable[[list[Pair]], ParallaxEvidence]
 ) -> int:
     """Return the keyframe at which the last zoom among some pairs has ended; 0 without one."""
     steps = {pair.j: pair for pair in pairs if pair.j == pair.i + 1}
 
     def zooms_to(row: int) -> bool:
-        return row in steps and _is_scaled(steps[row], features) and not has_parallax([steps[row]])
+        step = steps.get(row)
+        return step is not None and _is_scaled(step, features) and evidence([step]).no_parallax
 
     backwards = range(max(steps, default=0), min(steps, default=1) - 1, -1)
     for rows in (list(rows) for zooms, rows in groupby(backwards, zooms_to) if zooms):
         # Steps towards distant things show their parallax only together.
         within = [pair for pair in pairs if rows[-1] - 1 <= pair.i and pair.j <= rows[0]]
-        if not has_parallax(within):
+        if not has_parallax(within, evidence):
             return rows[0]
     return 0
 

@@ -1,7 +1,8 @@
 """A growing place that disagrees with its images is reported while the camera runs."""
 
+from dataclasses import replace
+
 import numpy as np
-import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Views, Warn
 from stages.pose import odometry
@@ -13,8 +14,11 @@ FPS = 4
 
 
 def filmed(*moves: tuple[str, float]) -> Keyframes:
-    segments = [Segment(*move) for move in moves]
-    return keyframes_of(film(segments, 3, width=400, height=224, fps=FPS), 1)
+    """Return keyframes whose source states the focal length of the first one for all."""
+    truth = film([Segment(*move) for move in moves], 3, width=400, height=224, fps=FPS)
+    shown, focal_px = keyframes_of(truth, 1), truth.path.focal_px[0]
+    K = np.array([[focal_px, 0, 200], [0, focal_px, 112], [0, 0, 1]])
+    return replace(shown, intrinsics=np.tile(K, (len(shown.index), 1, 1)))
 
 
 def followed(shown: Keyframes) -> list[tuple[Views, list[Warn]]]:
@@ -31,7 +35,7 @@ def followed(shown: Keyframes) -> list[tuple[Views, list[Warn]]]:
     return states
 
 
-def test_a_zoom_is_reported_with_every_state_from_then_on() -> None:
+def test_a_zoom_that_the_source_denies_is_reported_with_every_state_from_then_on() -> None:
     start = 11
     states = followed(filmed(("truck-left", start / FPS), ("zoom-in", 1.0)))
     before = [found for views, found in states if views.index[-1] < start]
@@ -42,11 +46,3 @@ def test_a_zoom_is_reported_with_every_state_from_then_on() -> None:
     ((warning,),) = {tuple(found) for found in after}
     assert "zooms" in warning.text
     assert not warning.lasting
-
-
-@pytest.mark.slow
-def test_a_place_grows_after_a_zoom_among_its_first_keyframes() -> None:
-    shown = filmed(("zoom-in", 0.75), ("truck-left", 2.0), ("pan-right", 1.5), ("truck-left", 2.0))
-    views, _ = followed(shown)[-1]
-    assert views.index[-1] == shown.index[-1]
-    assert np.all(views.intrinsics[:, 0, 0] < 8 * 400)

@@ -1,0 +1,94 @@
+"""A growing place follows a zoom, and does not take a step ahead for one."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from pipeline.contract import Context, Event, Keyframes, Views, Warn
+from stages.pose import odometry
+from stages.pose._places import select
+from tests.stages.pose.test_loops import until
+from tests.stages.pose.test_pose import keyframes_of
+from tests.support.scenes import Segment, Truth, film, trajectory_error
+
+FPS = 4
+
+
+def filmed(*moves: tuple[str, float], seed: int = 3, jitter: float = 1.0) -> Truth:
+    segments = [Segment(*move) for move in moves]
+    return film(segments, seed, width=400, height=224, fps=FPS, jitter=jitter)
+
+
+def opened(events: list[Event], **options: object) -> odometry.Model:
+    stage = odometry.Model(odometry.Config.model_validate({"growth": 1, **options}))
+    stage.open(Context(report=events.append, threads=1))
+    return stage
+
+
+def state(stage: odometry.Model, shown: Keyframes) -> Views:
+    views = stage.process(shown)
+    assert isinstance(views, Views)
+    return views
+
+
+def grown(stage: odometry.Model, shown: Keyframes) -> Views:
+    return state(stage, replace(shown, growing=True))
+
+
+def assert_true(views: Views, truth: Truth) -> None:
+    assert views.intrinsics[:, 0, 0] == pytest.approx(truth.path.focal_px[views.index], rel=0.02)
+    assert trajectory_error(views.T_world_camera, truth.T_world_camera[views.index]).percent < 0.3
+
+
+def warnings(events: list[Event]) -> list[str]:
+    return [event.text for event in events if isinstance(event, Warn)]
+
+
+@pytest.fixture(scope="module")
+def zoom() -> Truth:
+    return filmed(("truck-left", 1.5), ("pan-right", 0.75), ("zoom-in", 1.0), ("dolly-out", 1.0))
+
+
+def test_a_zoom_is_followed_to_the_end_and_reported_once(zoom: Truth) -> None:
+    events: list[Event] = []
+    stage, shown = opened(events, refine=True), keyframes_of(zoom, 1)
+    for views in (grown(stage, shown), state(stage, shown)):
+        assert np.array_equal(views.index, shown.index)
+        assert_true(views, zoom)
+    (text,) = warnings(events)
+    assert text.startswith("the camera zooms")
+
+
+@pytest.mark.slow
+def test_the_poses_do_not_depend_on_how_many_keyframes_arrive_together(zoom: Truth) -> None:
+    stage, shown = opened([]), keyframes_of(zoom, 1)
+    states = [stage.process(until(shown, count)) for count in range(1, len(shown.index) + 1)]
+    assert isinstance(states[-1], Views)
+    assert np.array_equal(states[-1].T_world_camera, grown(opened([]), shown).T_world_camera)
+
+
+@pytest.mark.slow
+def test_a_zoom_goes_on_from_a_snapshot_and_without_some_keyframes(zoom: Truth) -> None:
+    first, second, shown = opened([]), opened([]), keyframes_of(zoom, 1)
+    state(first, until(shown, 12))
+    second.restore(first.snapshot())
+    state(second, until(shown, 15))
+    fewer = select(shown, ~np.isin(shown.index, (1, 10, 13)))
+    views = grown(second, fewer)
+    assert np.array_equal(views.index, fewer.index)
+    assert_true(views, zoom)
+
+
+def test_a_place_begins_after_a_zoom_and_gets_its_keyframes() -> None:
+    truth = filmed(("zoom-out", 1.0), ("truck-left", 1.5), ("pan-right", 0.75), ("dolly-in", 0.5))
+    views = grown(opened([]), keyframes_of(truth, 1))
+    assert len(views.index) == len(truth.T_world_camera)
+    assert_true(views, truth)
+
+
+def test_the_first_turn_after_a_straight_way_corrects_the_one_focal_length() -> None:
+    truth = filmed(("dolly-in", 2.0), ("truck-left", 3.25), ("pan-left", 0.75), seed=10, jitter=0)
+    views = grown(opened([]), keyframes_of(truth, 1))
+    assert len(np.unique(views.intrinsics[:, 0, 0])) == 1
+    assert_true(views, truth)
