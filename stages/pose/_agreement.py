@@ -224,14 +224,17 @@ class Agreement:
         )
 
 
-def posed_features(model: Any, newest: int | None = None) -> PosedFeatures:
+def posed_features(
+    model: Any, newest: int | None = None, arrays: ModelArrays | None = None
+) -> PosedFeatures:
     """Return a COLMAP reconstruction, whose image i + 1 is keyframe i, as plain data.
 
-    With `newest`, only so many of its last images are included.
+    With `newest`, only so many of its last images are included. `arrays` are those of the model, if
+    they were read already.
     """
     some = slice(None if newest is None else -newest, None)
     images = [model.images[i] for i in sorted(model.reg_image_ids())[some]]
-    arrays = ModelArrays.of(model)
+    arrays = arrays or ModelArrays.of(model)
     rays = [
         np.asarray(image.camera.cam_from_img(xy))[:, :2]
         for image, xy in zip(images, arrays.xy[some], strict=True)
@@ -321,13 +324,25 @@ def _pattern(posed: PosedFeatures, v: int) -> tuple[float, float] | None:
     if kept.sum() < LEAST_RESIDUALS:
         return None
     residual, (x, y) = residual[kept], posed.rays[v][rows[kept]].T
-    shared = []
-    for column in np.array_split(np.argsort(x), CELLS):
-        for cell in np.array_split(column[np.argsort(y[column])], CELLS):
-            # The halves of a cell share systematic errors but no noise, whatever its distribution.
-            one, other = (np.median(residual[half], axis=0) for half in (cell[::2], cell[1::2]))
-            shared.append(one @ other)
+    # The halves of a cell share systematic errors but no noise, whatever its distribution.
+    halves = [
+        half
+        for column in np.array_split(np.argsort(x), CELLS)
+        for cell in np.array_split(column[np.argsort(y[column])], CELLS)
+        for half in (cell[::2], cell[1::2])
+    ]
+    medians = _medians(residual, halves)
+    shared = np.sum(medians[::2] * medians[1::2], axis=1)
     return float(np.mean(shared)), float(np.median(length[kept]))
+
+
+def _medians(values: Array, groups: list[Array]) -> Array:
+    """Return the medians [G, 2] of groups of rows of values [N, 2], with a single sort."""
+    count, group = np.array([len(rows) for rows in groups]), np.arange(len(groups))
+    padded = np.full((len(groups), count.max(), 2), np.inf)
+    padded[np.arange(count.max()) < count[:, None]] = values[np.concatenate(groups)]
+    padded.sort(axis=1)
+    return (padded[group, (count - 1) // 2] + padded[group, count // 2]) / 2
 
 
 def _residuals_px(posed: PosedFeatures, v: int, features: Array, point: Array) -> Array:

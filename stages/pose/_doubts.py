@@ -12,6 +12,7 @@ from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._matching import Pair
+from stages.pose._model_arrays import ModelArrays
 
 pycolmap = later("pycolmap")
 
@@ -34,7 +35,13 @@ class Doubts:
         """Whether new images disagreed since the model was examined as a whole."""
         self._text = ""
 
-    def warning(self, model: pycolmap.Reconstruction, pairs: list[Pair], shown: Keyframes) -> str:
+    def warning(
+        self,
+        model: pycolmap.Reconstruction,
+        arrays: ModelArrays,
+        pairs: list[Pair],
+        shown: Keyframes,
+    ) -> str:
         """Return the warning about a state; empty if it agrees with its images.
 
         The newest images only raise a suspicion: the whole model decides, as it does at the end.
@@ -51,11 +58,11 @@ class Doubts:
             self._suspect = (
                 self._suspect
                 or bool(self._text)
-                or agreement(posed_features(model, new + 1), pairs).doubtful
+                or agreement(posed_features(model, new + 1, arrays), pairs).doubtful
             )
         if self._suspect and np.mean(index > self._examined_whole) >= WHOLE_SHARE:
             self._examined_whole, self._suspect = int(index[-1]), False
-            verdict = agreement(posed_features(model), pairs)
+            verdict = agreement(posed_features(model, arrays=arrays), pairs)
             if not verdict.doubtful:
                 self._text = ""
             elif not self._text:

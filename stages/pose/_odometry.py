@@ -26,6 +26,7 @@ from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._lenses import has_zoomed
 from stages.pose._loops import twins_warning
+from stages.pose._model_arrays import ModelArrays
 from stages.pose._places import select, with_largest
 from stages.pose._structure import (
     GOOD_SHARE,
@@ -240,18 +241,24 @@ class Odometry(StructureFromMotion[C]):
                 return None
         if not exact:
             model = self._models.refined(model, keyframes)
+        arrays = ModelArrays.of(model)
         if archived and keyframes.full:
-            verdict = agreement(posed_features(model), self._models.pairs)
+            verdict = agreement(posed_features(model, arrays=arrays), self._models.pairs)
             if verdict.doubtful:
                 until_s, why = keyframes.pts_ns[-1] / 1e9, verdict.reason(keyframes.pts_ns)
                 self.warn(f"the poses before {until_s:.1f} s are not reliable: {why}", lasting=True)
-        elif text := self._doubts.warning(model, self._models.pairs, keyframes):
+        elif text := self._doubts.warning(model, arrays, self._models.pairs, keyframes):
             self.warn(text)
         self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
         # Rare states are not worth a copy of all images in between.
         undistorted = self._undistorted if exact else None
         views = views_from(
-            model, keyframes, scale="arbitrary", normalize=False, undistorted=undistorted
+            model,
+            keyframes,
+            scale="arbitrary",
+            normalize=False,
+            undistorted=undistorted,
+            arrays=arrays,
         )
         self._passed_on, count = views.index, len(views.index)
         if exact or archived:

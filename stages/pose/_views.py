@@ -28,20 +28,22 @@ def views_from(
     normalize: bool,
     candidates: int | None = None,
     undistorted: UndistortedKeyframes | None = None,
+    arrays: ModelArrays | None = None,
 ) -> Views:
     """Return the registered keyframes and sparse points; image id i + 1 is keyframe i.
 
     Images and observations are undistorted. With `normalize` the world is rotated so that y points
     down, as estimated from the cameras; its origin is the median sparse point and its unit the
     median depth (z) of the sparse points in the views that observe them. `undistorted` holds the
-    images of the earlier states of a growing place.
+    images of the earlier states of a growing place. `arrays` are those of the model, if they were
+    read already.
     """
     images = sorted(
         (model.images[i] for i in model.reg_image_ids()), key=lambda image: image.image_id
     )
     rows = [image.image_id - 1 for image in images]
     poses = invert(poses_of(images))
-    arrays = ModelArrays.of(model)
+    arrays = arrays or ModelArrays.of(model)
     point, view, xy = _observations(arrays, images)
     measured = _measured(arrays, poses[:, :3, 3], point, view)
     if not measured.all():
