@@ -46,6 +46,7 @@ WRONG_FOCAL, WRONG_PERCENT = 0.05, 1.0
 LOOK_AROUND = Segment("pan-left", 4.5, 2.2)
 """136 degrees, twice the field of view."""
 SIDEWAYS = Segment("truck-right", 3.5, 0.7)
+TURN, ZOOM = Segment("pan-left", 1.5), Segment("zoom-in", 1.25)
 
 
 def _moves(*segments: Segment, jitter: float = 1.0) -> Callable[[int], Staged]:
@@ -57,6 +58,13 @@ def _by_hand(seed: int) -> Staged:
     return replace(shot, path=with_turn_radius(shot.path, 0.1))
 
 
+def _zooming(seed: int) -> Staged:
+    """Return a walk and a turn, then another walk during which the camera zooms in by 27 %."""
+    shot = _moves(Segment("truck-left", 2.5, 0.7), TURN, SIDEWAYS)(seed)
+    zoom = np.exp(0.12 * np.clip(shot.pts_ns / 1e9 - 4.5, 0, 2))
+    return replace(shot, path=replace(shot.path, focal_px=zoom * shot.path.focal_px))
+
+
 def _four_rooms(seed: int) -> Staged:
     rooms = rooms_in_a_row(range(4 * seed, 4 * seed + 4))
     return Staged(path=walk((*THERE, *BACK, *AGAIN), seed), scene=rooms)
@@ -66,10 +74,13 @@ KINDS: dict[str, Callable[[int], Staged]] = {
     "sideways": _moves(Segment("truck-left", 3.0)),
     "shaken": _moves(Segment("truck-left", 3.0), jitter=12.0),
     "ahead": _moves(Segment("dolly-in", 3.0, 0.7)),
-    "turn, walk": _moves(Segment("pan-left", 1.5), SIDEWAYS),
+    "turn, walk": _moves(TURN, SIDEWAYS),
     "look around, walk": _moves(LOOK_AROUND, SIDEWAYS),
     "walk, look around, walk": _moves(Segment("truck-left", 2.5, 0.7), LOOK_AROUND, SIDEWAYS),
     "turn of 10 cm radius": _by_hand,
+    "zoom, walk, turn": _moves(ZOOM, SIDEWAYS, TURN),
+    "walk, turn, zoom, walk": _moves(Segment("truck-left", 2.5, 0.7), TURN, ZOOM, SIDEWAYS),
+    "zoom while walking": _zooming,
     "loop": lambda seed: staged(around(seed, seconds=15, length_m=13.5)),
     "four rooms": _four_rooms,
 }
@@ -142,7 +153,7 @@ def measure(case: Case) -> Result:
     scores = [
         (
             len(views.index),
-            abs(float(views.intrinsics[0, 0, 0] / truth.K[0, 0, 0]) - 1),
+            float(np.abs(views.intrinsics[:, 0, 0] / truth.K[views.index, 0, 0] - 1).max()),
             trajectory_error(views.T_world_camera, truth.T_world_camera[views.index]).percent,
         )
         for views in places

@@ -51,6 +51,9 @@ change a lot."""
 EXAMINED = 17
 """Number of images from which the shape of the pixels is examined, again whenever it has doubled.
 Earlier keyframes take the most time already."""
+PATIENCE_S, ENOUGH_KEYFRAMES = 15.0, 20
+"""Time and number of keyframes after which the lack of a place is reported. A look around before
+a walk takes 16."""
 MOST_MAPPED = 160
 """Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
 
@@ -136,6 +139,7 @@ class Odometry(StructureFromMotion[C]):
             self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
         if keyframes.growing:
+            self._warn_without_place(keyframes)
             return self._views_so_far(keyframes)
         self._undistorted = UndistortedKeyframes()
         if gaps := self._coverage.gaps:
@@ -145,6 +149,19 @@ class Odometry(StructureFromMotion[C]):
         ]
         views = None if self.config.refine else self._finished(keyframes)
         return super().process(keyframes) if views is None else views
+
+    def _warn_without_place(self, keyframes: Keyframes) -> None:
+        """Warn while there are many keyframes and no place, as of a camera that pans on a mount."""
+        seen_s = float(keyframes.pts_ns[-1] - keyframes.pts_ns[0]) / 1e9
+        if (
+            not self._models.all
+            and len(keyframes.index) >= ENOUGH_KEYFRAMES
+            and seen_s >= PATIENCE_S
+        ):
+            self.warn(
+                "no place yet: the camera only turns or zooms, or sees too little that rests; the "
+                "place begins to grow when it moves sideways past things at different distances"
+            )
 
     def _grown(self, model: pycolmap.Reconstruction) -> bool:
         """Return whether a place has grown enough to pass it on."""

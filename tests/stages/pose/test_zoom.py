@@ -5,11 +5,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline.contract import Context, Event, Keyframes, Views, Warn
+from pipeline.contract import Context, Event, Keyframes, Loss, Views, Warn
 from stages.pose import odometry
 from stages.pose._places import select
 from tests.stages.pose.test_loops import until
-from tests.stages.pose.test_pose import keyframes_of
+from tests.stages.pose.test_pose import keyframes_of, pose
 from tests.support.scenes import Segment, Truth, film, trajectory_error
 
 FPS = 4
@@ -87,6 +87,28 @@ def test_a_place_begins_after_a_zoom_and_gets_its_keyframes() -> None:
     assert_true(views, truth)
 
 
+@pytest.mark.slow
+def test_a_file_with_a_zoom_is_mapped_again(zoom: Truth) -> None:
+    views, events = pose(keyframes_of(zoom, 1))
+    assert_true(views, zoom)
+    assert not any(isinstance(event, Loss) for event in events)
+    assert any(text.startswith("the camera zooms") for text in warnings(events))
+
+
+@pytest.mark.slow
+def test_a_camera_that_only_pans_and_zooms_is_reported_while_it_runs() -> None:
+    shown = keyframes_of(filmed(("pan-left", 3.0), ("zoom-in", 2.0), jitter=0), 1)
+    shown = replace(shown, pts_ns=shown.index * 10**9)
+    events: list[Event] = []
+    stage = opened(events)
+    assert stage.process(until(shown, 14)) is None
+    assert not warnings(events)
+    assert stage.process(until(shown, 20)) is None
+    (text,) = warnings(events)
+    assert text.startswith("no place yet")
+
+
+@pytest.mark.slow
 def test_the_first_turn_after_a_straight_way_corrects_the_one_focal_length() -> None:
     truth = filmed(("dolly-in", 2.0), ("truck-left", 3.25), ("pan-left", 0.75), seed=10, jitter=0)
     views = grown(opened([]), keyframes_of(truth, 1))
