@@ -55,6 +55,7 @@ from stages.pose._mapping import (
 )
 from stages.pose._matching import Pair, pack_matches, pairs_with_earlier, unpack_matches, verify
 from stages.pose._merging import matches_between, merged_poses
+from stages.pose._pair_selection import RETRIED, pairs_around, pairs_until, partners
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._place_model import PlaceModel
@@ -73,11 +74,12 @@ JOINED_AGAIN = 6
 """Number of keyframes between two attempts to join places."""
 WATCHED = 16
 """Number of keyframes that must show that the camera moves, and not something large before it."""
-RETRIED = 10
-"""Number of earlier keyframes that a new one may bring into the model."""
 TURNED_BACK = 2
 """Number of keyframes of a turn before a place began that each new one adds. All at once would
 delay the first cloud, and use a focal length that is still rough."""
+UNNOTICED = 2
+"""Number of keyframes before the first one found to zoom that get their own focal lengths too.
+Measured on eight films that zoom while they move: at most 0.06 % off, with none 1.3 %."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
@@ -219,16 +221,7 @@ class GrowingModels:
             "index": self.index,
             **pack_matches(self.features, self.pairs),
             "lenses": self._lenses.snapshot(),
-            "places": [
-                [
-                    *(place.rows, place.T_camera_world),
-                    # An adjustment that was not applied is repeated.
-                    place.refined_at if place.adjustment is None else 0,
-                    *(place.converged_at, place.loop, place.bent, place.judged_at),
-                    *(place.centered_at, place.off_center_px, place.turned),
-                ]
-                for place in self._places
-            ],
+            "places": [place.snapshot() for place in self._places],
             "tried": [*astuple(self._attempts), self._tried_join_at],
             "twins": self.twins,
         }
@@ -322,11 +315,11 @@ class GrowingModels:
 
     def _register(self, keyframes: Keyframes, row: int) -> bool:
         """Add a keyframe to the model that it matches best; return whether there is one."""
-        partners = self._partners(row)
-        if not partners:
+        earlier = partners(self.pairs, row)
+        if not earlier:
             return False
-        pairs = self._pairs_around(row, row)
-        found = [(int(np.isin(partners, place.rows).sum()), place) for place in self._places]
+        pairs = pairs_around(self.pairs, row, row)
+        found = [(int(np.isin(earlier, place.rows).sum()), place) for place in self._places]
         for count, place in sorted(found, key=lambda one: -one[0]):
             if not count:
                 return False
@@ -345,7 +338,7 @@ class GrowingModels:
         if count >= (1 + MEANWHILE) * place.refined_at:
             self._apply_adjustment(place, keyframes, row - 1)
         closed = False
-        self._lenses.follow_zoom(place.model, keyframes, self.features, pairs, row, newest=True)
+        self._follow_zoom(place, keyframes, pairs, row)
         xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
         if loop := drifted_loop(place.model, keyframes, row, pairs, xy, camera, seed=self._seed):
             closed = self._close(place, keyframes, loop, row)
@@ -361,7 +354,7 @@ class GrowingModels:
         young = self._exact and count < YOUNG
         self._extend(place, mapper, keyframes, row, adjust=not young)
         posed = self._posed()
-        for other in sorted(self._partners(row)):
+        for other in sorted(partners(self.pairs, row)):
             if other not in posed and row - RETRIED <= other < row:
                 self._register_earlier(place, keyframes, other, row)
         place.loop |= has_come_back(self.pairs, row)
@@ -380,12 +373,32 @@ class GrowingModels:
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
 
+    def _follow_zoom(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> None:
+        """Choose the camera of a new keyframe; where a zoom begins, also of those just before."""
+        follow = partial(self._lenses.follow_zoom, keyframes, self.features, pairs, row)
+        if follow(place.model, newest=True):
+            again = [one for one in place.rows[FIRST:].tolist() if row - UNNOTICED <= one < row]
+            place.take_out(again)
+            for one in again:
+                self._register_earlier(place, keyframes, one, one, zooms=True)
+            follow(place.model, newest=True, likely=True)
+
     def _register_earlier(
-        self, place: PlaceModel, keyframes: Keyframes, earlier: int, row: int
+        self,
+        place: PlaceModel,
+        keyframes: Keyframes,
+        earlier: int,
+        row: int,
+        *,
+        zooms: bool = False,
     ) -> bool:
         """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
-        pairs = self._pairs_around(earlier, row)
-        self._lenses.follow_zoom(place.model, keyframes, self.features, pairs, earlier)
+        pairs = pairs_around(self.pairs, earlier, row)
+        self._lenses.follow_zoom(
+            keyframes, self.features, pairs, earlier, place.model, likely=zooms
+        )
         mapper = self._located(place, keyframes, pairs, earlier)
         if mapper is None:
             return False
@@ -462,18 +475,6 @@ class GrowingModels:
             model, cache, keyframes, row, seed=self._seed, refine_intrinsics=self._refines
         )
 
-    def _partners(self, row: int) -> list[int]:
-        """Return the earlier keyframes that match one."""
-        return [pair.i for pair in self.pairs if pair.j == row]
-
-    def _pairs_until(self, row: int) -> list[Pair]:
-        return [pair for pair in self.pairs if pair.j <= row]
-
-    def _pairs_around(self, row: int, last: int) -> list[Pair]:
-        """Return the pairs up to `last` that locate a keyframe; others would only cost time."""
-        near = {*self._partners(row), *range(row - RETRIED, last + 1)}
-        return [pair for pair in self._pairs_until(last) if pair.i in near or pair.j in near]
-
     def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
         # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
         exact = self._exact or place.model.num_reg_images() > SMALL
@@ -492,7 +493,7 @@ class GrowingModels:
     ) -> None:
         """Refine a model as a whole, with the matches up to a keyframe."""
         self._apply_adjustment(place, keyframes, row)
-        mapper = self._mapper(place, keyframes, self._pairs_until(row))
+        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
         if background:
             place.adjustment = mapper.refine_in_background()
         else:
@@ -507,7 +508,7 @@ class GrowingModels:
         place.adjustment.apply(place.model)
         place.adjustment = None
         self._lenses.update(place.model)
-        mapper = self._mapper(place, keyframes, self._pairs_until(row))
+        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
         mapper.tidy()
         mapper.close()
 
@@ -519,7 +520,7 @@ class GrowingModels:
 
     def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
         """Do the work of `_refine` and `_converge` with a single adjustment."""
-        mapper = self._mapper(place, keyframes, self._pairs_until(row))
+        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
         mapper.tidy()
         mapper.complete()
         mapper.close()
@@ -622,7 +623,7 @@ class GrowingModels:
         here = self._places[-1]
         for place in self._places[:-1]:
             smaller, larger = sorted((place, here), key=lambda one: len(one.rows))
-            if not matches_between(larger, smaller, self._pairs_until(row)):
+            if not matches_between(larger, smaller, pairs_until(self.pairs, row)):
                 continue
             self._tried_join_at = row
             joined = self._joined(keyframes, larger, smaller, row)
@@ -634,7 +635,7 @@ class GrowingModels:
         self, keyframes: Keyframes, larger: PlaceModel, smaller: PlaceModel, row: int
     ) -> PlaceModel | None:
         """Return one place with the keyframes of both; None if they are two."""
-        pairs = self._pairs_until(row)
+        pairs = pairs_until(self.pairs, row)
         mapper_of = partial(self._mapper, keyframes=keyframes, pairs=pairs)
         merged = merged_poses(larger, smaller, pairs, mapper_of, self._seed)
         if merged is None:

@@ -13,7 +13,7 @@ from stages.pose._cameras import FOCAL_GUESS, given_camera, unknown_camera
 from stages.pose._features import Features
 from stages.pose._focal_length import determines_focal_length, turns_farther
 from stages.pose._matching import Pair
-from stages.pose._zoom import camera_after
+from stages.pose._zoom import camera_after, is_zooming
 
 pycolmap = later("pycolmap")
 
@@ -35,7 +35,7 @@ def zoom_warning(model: pycolmap.Reconstruction) -> str:
     if not has_zoomed(model):
         return ""
     return (
-        "the camera zooms; its focal length is followed, but where it zooms slowly or while it "
+        "the camera zooms; its focal length is followed, but where it zooms slowly while it "
         "moves, lengths can be some percent off"
     )
 
@@ -83,42 +83,48 @@ class Lenses:
 
     def follow_zoom(
         self,
-        model: pycolmap.Reconstruction,
         keyframes: Keyframes,
         features: list[Features],
         pairs: list[Pair],
         row: int,
+        model: pycolmap.Reconstruction,
         *,
         newest: bool = False,
-    ) -> None:
+        likely: bool = False,
+    ) -> bool:
         """Give a keyframe the camera of its nearest match in a model, or a new one after a zoom.
 
         Args:
-            model: Model without the keyframe.
             keyframes: All keyframes.
             features: Their features.
             pairs: Verified matches.
             row: The keyframe.
+            model: Model without it.
             newest: Whether the later keyframes of its shot get the same camera.
+            likely: Whether it is just before a zoom that was found.
+
+        Returns:
+            Whether a zoom begins with it.
         """
         posed = {image_id - 1 for image_id in model.reg_image_ids()}
         own = [pair for pair in pairs if row in (pair.i, pair.j) and posed & {pair.i, pair.j}]
         if keyframes.intrinsics is not None or not own:
-            return
+            return False
         pair = min(own, key=lambda pair: pair.j - pair.i)
         beside = pair.i + pair.j - row
         number = self._id(keyframes, beside)
-        if camera := camera_after(model, features, pair, row):
+        same_shot = keyframes.shot[beside] == keyframes.shot[row]
+        before = beside + int(np.sign(beside - row))
+        likely |= has_zoomed(model) and is_zooming(model, beside + 1, before + 1)
+        if camera := camera_after(model, features, pair, row, likely=likely):
             new = max([ZOOMED - 1, *self._estimates]) + 1
             self._determined |= {new} if number in self._determined else set()
             number, self._estimates[new] = new, np.array(camera.params)
-        elif keyframes.shot[beside] != keyframes.shot[row]:
-            return
-        if number == self._id(keyframes, row):
-            return
-        if not newest and row + 1 < len(keyframes.index):
-            self._change(keyframes, row + 1, self._id(keyframes, row + 1))
-        self._change(keyframes, row, number)
+        if (camera or same_shot) and number != self._id(keyframes, row):
+            if not newest and row + 1 < len(keyframes.index):
+                self._change(keyframes, row + 1, self._id(keyframes, row + 1))
+            self._change(keyframes, row, number)
+        return bool(camera and same_shot and not likely)
 
     def _id(self, keyframes: Keyframes, row: int) -> int:
         """Return the id of the camera of a keyframe."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass, field
+from typing import Any
 
 import numpy as np
 
@@ -78,6 +79,16 @@ class PlaceModel:
         """Their poses, float64 [V, 4, 4]."""
         return poses_of(map(self.model.image, sorted(self.model.reg_image_ids())))
 
+    def snapshot(self) -> list[Any]:
+        """Return `rows`, `T_camera_world` and the fields after `model` that are plain data."""
+        return [
+            *(self.rows, self.T_camera_world),
+            # An adjustment that was not applied is repeated.
+            self.refined_at if self.adjustment is None else 0,
+            *(self.converged_at, self.loop, self.bent, self.judged_at),
+            *(self.centered_at, self.off_center_px, self.turned),
+        ]
+
     def move_to(self, T_world_camera: Array) -> None:
         """Move the model to the world in which its cameras have these poses [V, 4, 4]."""
         now = invert(self.T_camera_world)
@@ -88,6 +99,15 @@ class PlaceModel:
         scale = apart[1] / apart[0]
         t = T_world_camera[0, :3, 3] - scale * R @ now[0, :3, 3]
         self.model.transform(pycolmap.Sim3d(scale, pycolmap.Rotation3d(R), t))
+
+    def take_out(self, rows: list[int]) -> None:
+        """Remove some keyframes, so that they can be added with other cameras."""
+        # A pending adjustment would restore their poses.
+        self.adjustment = None
+        for row in rows:
+            self.model.deregister_frame(row + 1)
+            self.refined.pop(row + 1, None)
+        self.model.tear_down()
 
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""

@@ -24,7 +24,7 @@ from stages.pose._parallax import ParallaxEvidence, has_parallax
 
 pycolmap = later("pycolmap")
 
-__all__ = ["camera_after", "end_of_zoom"]
+__all__ = ["camera_after", "end_of_zoom", "is_zooming"]
 
 LEAST_POINTS, MOST_POINTS = 30, 150
 """Numbers of points among which a keyframe is located."""
@@ -40,12 +40,14 @@ be wrong. Measured in such turns: changes of up to half the angle in rad, with g
 WORSE = 2.0
 """Factor on the error of the neighbor up to which a zoom explains a keyframe. Otherwise free focal
 lengths would absorb the errors of a wrong model, and hide them."""
+GOING_ON = 0.005
+"""Change between two adjusted focal lengths from which a zoom has not ended."""
 SCALED = 0.04
 """Change of the logarithm of the scale from which two keyframes are tested for parallax."""
 
 
 def camera_after(
-    model: pycolmap.Reconstruction, features: list[Features], pair: Pair, row: int
+    model: pycolmap.Reconstruction, features: list[Features], pair: Pair, row: int, *, likely: bool
 ) -> pycolmap.Camera | None:
     """Return the camera of a keyframe whose focal length differs from that of another; else None.
 
@@ -54,6 +56,7 @@ def camera_after(
         features: Features of each keyframe.
         pair: Matches of the two.
         row: The keyframe.
+        likely: Whether a zoom is going on, so that a small or uncertain change counts as well.
     """
     there, here = pair.inliers.T if row == pair.j else pair.inliers.T[::-1]
     other = pair.i + pair.j - row
@@ -72,13 +75,23 @@ def camera_after(
         return None
     zoom = abs(np.log(camera.focal_length / beside.camera.focal_length))
     usual_px = _error_px(start, features[other].xy[there[known]], xyz, beside.camera)
-    if zoom < LEAST_ZOOM or free_px > WORSE * usual_px:
+    if free_px > WORSE * usual_px or (zoom < LEAST_ZOOM and not likely):
         return None
+    if likely:
+        return camera
     _, fixed_px = located(beside.camera, free=False)
     gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
     turn = pose.rotation.angle_to(start.rotation)
     needed = SIGNIFICANT_IN_TURN if zoom < LEAST_ZOOM + turn else SIGNIFICANT
     return camera if gain > needed * free_px**2 else None
+
+
+def is_zooming(model: pycolmap.Reconstruction, image_id: int, before: int) -> bool:
+    """Return whether the focal length of an image differs from that of the one before it."""
+    if before not in model.reg_image_ids():
+        return False
+    ratio = model.image(image_id).camera.focal_length / model.image(before).camera.focal_length
+    return bool(abs(np.log(ratio)) > GOING_ON)
 
 
 def end_of_zoom(

@@ -80,6 +80,20 @@ def test_a_zoom_goes_on_from_a_snapshot_and_without_some_keyframes(zoom: Truth) 
     assert_true(views, zoom)
 
 
+@pytest.mark.slow
+def test_the_first_steps_of_a_zoom_are_found_afterwards() -> None:
+    """The camera walks meanwhile, and the first step of 1.5 % is too small to notice."""
+    truth = filmed(("truck-left", 1.5), ("pan-right", 0.75), ("dolly-out", 2.0))
+    steps = np.zeros(len(truth.path.focal_px))
+    steps[10:15] = 0.015, 0.06, 0.06, 0.015, 0.01
+    focal_px = truth.path.focal_px * np.exp(np.cumsum(steps))
+    truth = replace(truth, path=replace(truth.path, focal_px=focal_px))
+    views = grown(opened([]), keyframes_of(truth, 1))
+    ratio = views.intrinsics[:, 0, 0] / focal_px
+    assert ratio == pytest.approx(np.median(ratio), rel=0.005)
+    assert_true(views, truth)
+
+
 def test_a_place_begins_after_a_zoom_and_gets_its_keyframes() -> None:
     truth = filmed(("zoom-out", 1.0), ("truck-left", 1.5), ("pan-right", 0.75), ("dolly-in", 0.5))
     views = grown(opened([]), keyframes_of(truth, 1))
