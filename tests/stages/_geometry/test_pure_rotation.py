@@ -37,17 +37,6 @@ def test_a_turn_with_noise_and_a_fifth_of_outliers(focal_px, degrees, zoom):
     assert np.median(turn.residual_px[60:]) < 0.5
 
 
-@pytest.mark.parametrize("zoom", [0.4, 0.6, 1.7, 2.5])
-def test_a_strong_zoom(zoom):
-    rng = np.random.default_rng(4)
-    # Far from the center, it begins like a turn.
-    p = CENTER + rng.uniform((-100, -170), (310, 60), (200, 2)) / max(zoom, 1)
-    q = turned(p, rotation((0, 1, 0), 0.1), 650.0, zoom) + rng.normal(0, 0.2, p.shape)
-    turn = fit_rotation_zoom(p, q, SIZE)
-    assert turn.zoom == pytest.approx(zoom, rel=0.01)
-    assert np.median(turn.residual_px) < 0.7
-
-
 def test_a_known_focal_length_is_kept():
     p = np.random.default_rng(2).uniform((0, 0), SIZE, (100, 2))
     q = turned(p, rotation((0, 1, 0), 1.0), 500.0, 1.0)

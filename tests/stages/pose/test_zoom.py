@@ -7,6 +7,7 @@ import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Loss, Views, Warn
 from stages.pose import odometry
+from stages.pose._growing_models import GrowingModels
 from stages.pose._places import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of, pose
@@ -69,11 +70,11 @@ def test_the_poses_do_not_depend_on_how_many_keyframes_arrive_together(zoom: Tru
 
 
 @pytest.mark.slow
-def test_a_zoom_goes_on_from_a_snapshot_and_without_some_keyframes(zoom: Truth) -> None:
+def test_a_zoom_is_kept_by_a_snapshot_and_without_some_keyframes(zoom: Truth) -> None:
     first, second, shown = opened([]), opened([]), keyframes_of(zoom, 1)
-    state(first, until(shown, 12))
+    state(first, until(shown, 15))
     second.restore(first.snapshot())
-    state(second, until(shown, 15))
+    assert_true(state(second, until(shown, 16)), zoom)
     fewer = select(shown, ~np.isin(shown.index, (1, 10, 13)))
     views = grown(second, fewer)
     assert np.array_equal(views.index, fewer.index)
@@ -92,6 +93,18 @@ def test_the_first_steps_of_a_zoom_are_found_afterwards() -> None:
     ratio = views.intrinsics[:, 0, 0] / focal_px
     assert ratio == pytest.approx(np.median(ratio), rel=0.005)
     assert_true(views, truth)
+
+
+def test_a_strong_zoom_is_no_parallax() -> None:
+    zoom_in = [Segment("zoom-in", 1.75)]
+    truth = film(zoom_in, 0, width=400, height=224, fps=FPS, jitter=0, field_of_view=np.radians(50))
+    shown = keyframes_of(truth, 1)
+    models = GrowingModels(
+        features=500, overlap=8, angle_deg=4, refine_intrinsics=True, exact=True, seed=0
+    )
+    models.add(shown)
+    assert max(pair.j - pair.i for pair in models.pairs) == 6
+    assert all(models.evidence(shown, [pair]).no_parallax for pair in models.pairs)
 
 
 def test_a_place_begins_after_a_zoom_and_gets_its_keyframes() -> None:
