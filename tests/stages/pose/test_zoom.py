@@ -97,14 +97,15 @@ def test_the_first_steps_of_a_zoom_are_found_afterwards() -> None:
 
 def test_a_strong_zoom_is_no_parallax() -> None:
     zoom_in = [Segment("zoom-in", 1.75)]
-    truth = film(zoom_in, 0, width=400, height=224, fps=FPS, jitter=0, field_of_view=np.radians(50))
+    truth = film(zoom_in, 7, width=400, height=224, fps=FPS, field_of_view=np.radians(50))
     shown = keyframes_of(truth, 1)
     models = GrowingModels(
-        features=500, overlap=8, angle_deg=4, refine_intrinsics=True, exact=True, seed=0
+        features=800, overlap=8, angle_deg=4, refine_intrinsics=True, exact=True, seed=0
     )
     models.add(shown)
     assert max(pair.j - pair.i for pair in models.pairs) == 6
     assert all(models.evidence(shown, [pair]).no_parallax for pair in models.pairs)
+    assert not models.all
 
 
 def test_a_place_begins_after_a_zoom_and_gets_its_keyframes() -> None:
