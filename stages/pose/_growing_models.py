@@ -79,7 +79,7 @@ TURNED_BACK = 2
 delay the first cloud, and use a focal length that is still rough."""
 UNNOTICED = 2
 """Number of keyframes before the first one found to zoom that get their own focal lengths too.
-Measured on eight films that zoom while they move: at most 0.06 % off, with none 1.3 %."""
+Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:

@@ -32,7 +32,7 @@ LEAST_ZOOM = 0.02
 """Smallest change of the logarithm of the focal length that counts."""
 SIGNIFICANT, INDEPENDENT = 15.0, 100
 """Gain in the squared error, in multiples of that of one point, from which a free focal length is
-better, and the most points that count for it. Measured: up to 6 on twelve real clips without a
+better, and the most points that count for it. Measured: up to 6 on eleven real clips without a
 zoom; at least 22 for a rendered zoom of 5 %."""
 SIGNIFICANT_IN_TURN = 100.0
 """The same for a change that a turn may explain: after a straight way, the focal length may still
