@@ -361,13 +361,13 @@ class GrowingModels:
         share = REFINED_SHARE if place.loop and self._exact else GROWN - 1
         count = place.model.num_reg_images()
         # After a straight way, the first turn shows that focal length and depth are wrong.
-        turned = not young and self._lenses.is_outdated(place.model, row)
-        if self._exact and count <= SMALL and (turned or count >= GROWN * place.converged_at):
+        outdated = not young and self._lenses.is_outdated(place.model, row)
+        if self._exact and count <= SMALL and (outdated or count >= GROWN * place.converged_at):
             self._converge_with_new_points(place, keyframes, row)
         elif young:
             place.refined_at = count
             place.settle(refine_intrinsics=self._refines)
-        elif closed or turned or count >= (1 + share) * place.refined_at:
+        elif closed or outdated or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
         if self._exact and count <= SMALL:
             self._extend_back(place, keyframes, row, TURNED_BACK)

@@ -68,7 +68,6 @@ class Lenses:
             numbers.append(number := self._id(keyframes, row))
             if number in cameras:
                 continue
-            known = [number] if number in self._estimates else []
             if keyframes.intrinsics is None:
                 cameras[number] = unknown_camera(number, (width, height), guess, self.fov_deg)
                 cameras[number].has_prior_focal_length |= number in self._determined
@@ -77,6 +76,7 @@ class Lenses:
             else:
                 K = keyframes.intrinsics[row].ravel()
                 cameras[number] = given_camera(number, K, (width, height))
+                known = [number] if number in self._estimates else []
             if known:
                 cameras[number].params = self._estimates[known[-1]]
         return [cameras[number] for number in numbers]

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from functools import partial
 from itertools import groupby
 
 import numpy as np
@@ -67,9 +66,9 @@ def camera_after(
     known = known[:: 1 + len(known) // MOST_POINTS]
     xyz = np.array([model.point3D(beside.point2D(k).point3D_id).xyz for k in there[known].tolist()])
     start = beside.cam_from_world()
-    located = partial(_located, start, features[row].xy[here[known]].astype(np.float64), xyz)
+    xy = features[row].xy[here[known]].astype(np.float64)
     camera = copy(beside.camera)
-    pose, free_px = located(camera, free=True)
+    pose, free_px = _located(start, xy, xyz, camera, free=True)
     share = camera.focal_length / max(camera.width, camera.height)
     if not FOCAL_RATIOS[0] <= share <= FOCAL_RATIOS[1]:
         return None
@@ -79,7 +78,7 @@ def camera_after(
         return None
     if likely:
         return camera
-    _, fixed_px = located(beside.camera, free=False)
+    _, fixed_px = _located(start, xy, xyz, beside.camera, free=False)
     gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
     turn = pose.rotation.angle_to(start.rotation)
     needed = SIGNIFICANT_IN_TURN if zoom < LEAST_ZOOM + turn else SIGNIFICANT
