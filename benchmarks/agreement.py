@@ -1,6 +1,6 @@
 """How often the check of reconstructions against their images is wrong: false alarms and misses.
 
-    python -m benchmarks.agreement [--rooms 8] [--results FILE]
+    python -m benchmarks.agreement [--rooms 8] [--results FILE] [--live]
 
 Small rendered films of 13 or 14 views at 320x180: right ones, and ones with a fault that is known
 to mislead structure from motion. `pose/colmap` reconstructs each (400 features, else defaults). A
@@ -8,6 +8,9 @@ result is wrong if its trajectory is off by more than 1 % of the path, or the de
 more than 5 % in the median. Wrong ones must be called doubtful or be refused; the others must not.
 Where something moves, a model of that thing is as right as one of the room. Results are appended to
 FILE; cases that it holds are not repeated.
+
+With `--live`, the views reach `pose/odometry` one by one, and what counts is its last state before
+the stream ends.
 """
 
 from __future__ import annotations
@@ -22,9 +25,10 @@ from typing import Any, ClassVar
 import numpy as np
 
 from benchmarks.continued import measured, options
-from pipeline.contract import Array, Context, Event, Keyframes, Loss, Metric, Views
+from pipeline.contract import Array, Context, Event, Keyframes, Loss, Metric, Views, Warn
 from pipeline.errors import PartNotMade
-from stages.pose import _parallax, colmap
+from stages.pose import _parallax, colmap, odometry
+from stages.pose._places import select
 from tests.support.scenes import Segment, Truth, compose, film, trajectory_error
 from tests.support.scenes.atlas import paint
 from tests.support.scenes.geometry import rigid, turn
@@ -249,10 +253,27 @@ def shutters(seed: int) -> Iterator[Case]:
         )
 
 
+def zooms(seed: int) -> Iterator[Case]:
+    """Yield rooms filmed with a zoom of 0.5 to 1.5 % from one view to the next."""
+    rates = (0.005, -0.01, 0.015, -0.005, 0.01, -0.015)
+    for n, (name, truth) in enumerate(rooms(seed), start=seed):
+        rate = rates[n % len(rates)]
+        focal_px = truth.path.focal_px * np.exp(rate * np.arange(len(truth)))
+        truth = replace(truth, path=replace(truth.path, focal_px=focal_px))
+        yield Case(
+            name=f"{name}-z{rate}",
+            kind="slow zoom",
+            images=lambda truth=truth: truth.images,
+            depth=truth.depth,
+            T_world_camera=truth.T_world_camera,
+            K=truth.K[0],
+        )
+
+
 def cases(rooms: int) -> Iterator[Case]:
     """Yield all cases, room by room."""
     for seed in range(rooms):
-        for films in (passing, halls, mirrors, shutters, still):
+        for films in (passing, halls, mirrors, shutters, zooms, still):
             yield from films(seed)
 
 
@@ -302,7 +323,39 @@ def errors(views: Views, case: Case, true: Array) -> tuple[float, float]:
     return trajectory.percent, 100 * float(np.median(np.abs(z / depth - 1)))
 
 
-def result_of(case: Case) -> Result:
+def as_a_file(case: Case, keyframes: Keyframes, events: list[Event]) -> Views:
+    """Return the largest place of all keyframes."""
+    stage = _SharedMatches(colmap.Config(features=400, **case.options))
+    stage.open(Context(report=events.append))
+    views = stage.process(keyframes)
+    return views if isinstance(views, Views) else views[0]
+
+
+def as_live(case: Case, keyframes: Keyframes, events: list[Event]) -> Views:
+    """Return the last state of a growing place; `events` are those that came with it."""
+    new: list[Event] = []
+    stage, last = odometry.Model(odometry.Config(growth=1, **case.options)), None
+    stage.open(Context(report=new.append, threads=1))
+    for end in keyframes.index[1:]:
+        new.clear()
+        views = stage.process(replace(select(keyframes, keyframes.index <= end), growing=True))
+        if isinstance(views, Views):
+            last, events[:] = views, new
+    if last is None:
+        raise PartNotMade("no place")
+    return last
+
+
+def doubts(events: list[Event]) -> Iterator[str]:
+    """Yield the reports of poses that are not reliable."""
+    for event in events:
+        if isinstance(event, Loss):
+            yield event.why
+        elif isinstance(event, Warn) and "not reliable" in event.text:
+            yield event.text
+
+
+def result_of(case: Case, *, live: bool) -> Result:
     """Reconstruct a case."""
     images = np.array(case.images())
     count = len(images)
@@ -315,12 +368,10 @@ def result_of(case: Case) -> Result:
         intrinsics=None if case.given is None else np.repeat(case.given[None], count, axis=0),
     )
     events: list[Event] = []
-    stage = _SharedMatches(colmap.Config(features=400, **case.options))
-    stage.open(Context(report=events.append))
     start = time.process_time()
     done = partial(Result, name=case.name, kind=case.kind)
     try:
-        views = stage.process(keyframes)
+        views = (as_live if live else as_a_file)(case, keyframes, events)
     except PartNotMade as failure:
         return done(refused=str(failure), cpu_s=time.process_time() - start)
     references = [case.T_world_camera, case.T_thing_camera]
@@ -329,7 +380,7 @@ def result_of(case: Case) -> Result:
         posed=len(views.index),
         error_percent=error_percent,
         depth_percent=depth_percent,
-        doubt="; ".join(event.why for event in events if isinstance(event, Loss)),
+        doubt="; ".join(doubts(events)),
         cpu_s=time.process_time() - start,
         metrics={event.name: event.value for event in events if isinstance(event, Metric)},
     )
@@ -353,10 +404,11 @@ def table(results: list[Result]) -> Iterator[str]:
 
 
 def main() -> None:
-    arguments = options(__doc__ or "", rooms=8, results="agreement.jsonl")
+    arguments = options(__doc__ or "", rooms=8, results="agreement.jsonl", flags=["--live"])
     # Its test for parallax takes a third of the time; here it need only tell that there is some.
     _parallax.PAIRS = 12
-    results = measured(arguments.results, Result, cases(arguments.rooms), result_of)
+    measure = partial(result_of, live=arguments.live)
+    results = measured(arguments.results, Result, cases(arguments.rooms), measure)
     print("\n".join(table(results)))
 
 

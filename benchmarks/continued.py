@@ -26,11 +26,15 @@ Result = TypeVar("Result", bound=Named)
 Case = TypeVar("Case", bound=Named)
 
 
-def options(about: str, *, rooms: int, results: str) -> argparse.Namespace:
-    """Return the number of rooms to render, and the file of the results."""
+def options(
+    about: str, *, rooms: int, results: str, flags: Iterable[str] = ()
+) -> argparse.Namespace:
+    """Return the number of rooms to render, the file of the results, and further flags."""
     parser = argparse.ArgumentParser(description=about.splitlines()[0])
     parser.add_argument("--rooms", type=int, default=rooms)
     parser.add_argument("--results", type=Path, default=Path(results))
+    for flag in flags:
+        parser.add_argument(flag, action="store_true")
     return parser.parse_args()
 
 

@@ -22,6 +22,8 @@ LEAST_IMAGES = 8
 """Number of images from which a model is examined. Before, its focal length still changes."""
 WHOLE_SHARE = 0.125
 """Share of new images from which a model is examined as a whole again."""
+UNSUSPECTED_SHARE = 0.5
+"""The same if the newest images agree: an adjustment may have bent earlier ones."""
 
 
 class Doubts:
@@ -60,7 +62,8 @@ class Doubts:
                 or bool(self._text)
                 or agreement(posed_features(model, new + 1, arrays), pairs).doubtful
             )
-        if self._suspect and np.mean(index > self._examined_whole) >= WHOLE_SHARE:
+        due = WHOLE_SHARE if self._suspect else UNSUSPECTED_SHARE
+        if len(index) >= LEAST_IMAGES and np.mean(index > self._examined_whole) >= due:
             self._examined_whole, self._suspect = int(index[-1]), False
             verdict = agreement(posed_features(model, arrays=arrays), pairs)
             if not verdict.doubtful:

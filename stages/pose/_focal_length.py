@@ -24,6 +24,7 @@ __all__ = [
     "focal_warning",
     "has_diverged",
     "has_prior",
+    "is_unlikely",
     "keeps_focal_length",
     "turns_farther",
 ]
@@ -74,6 +75,11 @@ def has_diverged(before: pycolmap.Reconstruction, after: pycolmap.Reconstruction
     start, end = _focal(before)[1], _focal(after)[1]
     likely = min(LIKELY_FOCAL[0], start) <= end <= max(LIKELY_FOCAL[1], start)
     return not likely and _is_unknown(after)
+
+
+def is_unlikely(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length is one that few cameras have, without evidence for it."""
+    return not LIKELY_FOCAL[0] <= _focal(model)[1] <= LIKELY_FOCAL[1] and _is_unknown(model)
 
 
 def focal_warning(model: pycolmap.Reconstruction) -> str:

@@ -29,6 +29,7 @@ from stages.pose._initialization import (
     NEWEST,
     Attempts,
     InitialModel,
+    first_model,
     only_turns,
     pairs_to_begin,
     repair_beginning,
@@ -45,14 +46,7 @@ from stages.pose._loops import (
     returns_to,
     too_short,
 )
-from stages.pose._mapping import (
-    GROWN,
-    Mapper,
-    fill_cache,
-    fill_database,
-    map_incrementally,
-    triangulate,
-)
+from stages.pose._mapping import GROWN, Mapper, fill_cache, fill_database, triangulate
 from stages.pose._matching import Pair, pack_matches, pairs_with_earlier, unpack_matches, verify
 from stages.pose._merging import matches_between, merged_poses
 from stages.pose._pair_selection import RETRIED, pairs_around, pairs_until, partners
@@ -198,8 +192,8 @@ class GrowingModels:
         self._refine(place, keyframes, len(self.index) - 1)
         count = len(place.rows)
         self._converge(place, keyframes, ROUGHLY_CONVERGED if count > SMALL else CONVERGED)
-        if keyframes.growing and count < 2 * YOUNG:
-            repair_beginning(place, self.pairs, partial(self._begun, keyframes))
+        if keyframes.growing:
+            self._repair(place, keyframes, len(self.index) - 1)
         return place.model
 
     def of(self, keyframes: Keyframes) -> Self:
@@ -364,6 +358,7 @@ class GrowingModels:
         outdated = not young and self._lenses.is_outdated(place.model, row)
         if self._exact and count <= SMALL and (outdated or count >= GROWN * place.converged_at):
             self._converge_with_new_points(place, keyframes, row)
+            self._repair(place, keyframes, row)
         elif young:
             place.refined_at = count
             place.settle(refine_intrinsics=self._refines)
@@ -580,27 +575,31 @@ class GrowingModels:
         known = keyframes.intrinsics is not None or bool(self._places or self._lenses.fov_deg)
         found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
-            models = map_incrementally(
-                fill_database(self.features, self._lenses.of(keyframes, guess), pairs),
-                seed=self._seed,
-                refine_intrinsics=self._refines,
-                init_min_tri_angle_deg=self._angle_deg,
-                init_min_num_inliers=INITIAL_INLIERS,
-                registered=lambda: None,
-                refine_distortion=False,
-            )
-            place = PlaceModel(models[0], models[0].num_reg_images()) if models else None
-            if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
-                continue
-            self._converge(place, keyframes)
-            if only_turns(place.model):
+            place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
+            if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
-            if place.model.num_points3D() >= INITIAL_INLIERS:
+            if place and place.model.num_points3D() >= INITIAL_INLIERS:
                 found.append(InitialModel.of(place, pairs, known_lens=known))
                 if found[-1].convincing:
                     return place
         return self._attempts.best_of(found)
+
+    def _mapped(
+        self, keyframes: Keyframes, pairs: list[Pair], rows: range, cameras: list[Any]
+    ) -> PlaceModel | None:
+        """Return an adjusted model of some pairs; None if it lacks several of some keyframes."""
+        database = fill_database(self.features, cameras, pairs)
+        place = first_model(database, self._angle_deg, self._seed, refine_intrinsics=self._refines)
+        if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
+            return None
+        self._converge(place, keyframes)
+        return place
+
+    def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
+        if repair_beginning(place, pairs_until(self.pairs, row), lenses, mapped):
+            self._lenses.update(place.model)
 
     def _extend_back(self, place: PlaceModel, keyframes: Keyframes, row: int, turns: int) -> None:
         """Add the keyframes before a place, backwards, with at most so many on the spot."""

@@ -7,9 +7,10 @@ it only keeps the matches that fit; so the test is how many it keeps.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Self
 
 import numpy as np
@@ -19,7 +20,8 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._agreement import PosedFeatures, agreement, posed_features
 from stages.pose._features import Features
-from stages.pose._mapping import FOCAL_RATIOS
+from stages.pose._lenses import has_zoomed
+from stages.pose._mapping import FOCAL_RATIOS, map_incrementally
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence, has_parallax
 from stages.pose._place_model import PlaceModel
@@ -34,6 +36,7 @@ __all__ = [
     "NEWEST",
     "Attempts",
     "InitialModel",
+    "first_model",
     "only_turns",
     "pairs_to_begin",
     "repair_beginning",
@@ -58,6 +61,9 @@ PATIENCE = 4
 distant for points. Further attempts are less frequent."""
 LONGEST_WAIT = 8
 """Largest number of keyframes between two attempts."""
+MOST_REMAPPED = 40
+"""Total number of images of all attempts to map a place again, each of which takes 0.1 s. Where the
+images are at fault, as with a rolling shutter, no attempt helps."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -120,24 +126,58 @@ class Attempts:
         return min(alike, key=lambda one: (one.error_px, -one.explained)).place
 
 
+def first_model(
+    database: pycolmap.Database, angle_deg: float, seed: int, *, refine_intrinsics: bool
+) -> PlaceModel | None:
+    """Return the largest model whose initial pair has at least this angle, if there is one."""
+    models = map_incrementally(
+        database,
+        seed=seed,
+        refine_intrinsics=refine_intrinsics,
+        init_min_tri_angle_deg=angle_deg,
+        init_min_num_inliers=INITIAL_INLIERS,
+        registered=lambda: None,
+        refine_distortion=False,
+    )
+    return PlaceModel(models[0], models[0].num_reg_images()) if models else None
+
+
 def repair_beginning(
-    place: PlaceModel, pairs: list[Pair], mapped: Callable[[list[Pair], range], PlaceModel | None]
-) -> None:
-    """Map a young place again if its matches contradict its poses, and keep that if they then fit.
+    place: PlaceModel,
+    pairs: list[Pair],
+    lenses: Iterable[list[pycolmap.Camera]],
+    mapped: Callable[[list[Pair], range, list[pycolmap.Camera]], PlaceModel | None],
+) -> bool:
+    """Map a young place again if it disagrees with its images; return whether that has helped.
 
     Poses from a wrong first focal length stay wrong when later images correct it, and are too few
     for the checks of a long way. Measured in 1 of 68 starts: three steps 3.5 times too long.
+
+    Args:
+        place: It is modified, and stays in its world.
+        pairs: Verified matches.
+        lenses: For each attempt, the cameras to begin with.
+        mapped: Returns an adjusted model of some pairs and keyframes, with such cameras.
     """
-    if not _contradicted(place, pairs):
-        return
     rows = place.rows
+    if place.remapped + len(rows) > MOST_REMAPPED or has_zoomed(place.model):
+        return False
+    first = agreement(posed_features(place.model), pairs)
+    if not first.doubtful:
+        return False
     own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
-    other = mapped(own, range(rows[0], rows[-1] + 1))
-    if other is None or not np.array_equal(other.rows, rows):
-        return
-    if not _contradicted(other, pairs):
-        other.move_to(invert(place.T_camera_world))
-        vars(place).update(vars(other))
+    for cameras in islice(lenses, (MOST_REMAPPED - place.remapped) // len(rows)):
+        place.remapped += len(rows)
+        other = mapped(own, range(rows[0], rows[-1] + 1), cameras)
+        if other is None or not np.array_equal(other.rows, rows):
+            continue
+        second = agreement(posed_features(other.model), pairs)
+        # A model that is no longer bent is better, even if something that moves remains.
+        if replace(second, held_out_off=0 if first.bent else second.held_out_off).resolves(first):
+            other.move_to(invert(place.T_camera_world))
+            vars(place).update(vars(other), remapped=place.remapped)
+            return True
+    return False
 
 
 def pairs_to_begin(
@@ -198,11 +238,6 @@ def _initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:
     rows = {pair.i for pair in pairs if pair.j == row and len(pair.inliers) >= INITIAL_INLIERS}
     rows.update(range(row + 1 - NEWEST, row + 1))
     return [pair for pair in pairs if pair.i >= start and pair.i in rows and pair.j in rows]
-
-
-def _contradicted(place: PlaceModel, pairs: list[Pair]) -> bool:
-    verdict = agreement(posed_features(place.model), pairs)
-    return verdict.mixed or verdict.jumps
 
 
 def _explained_share(posed: PosedFeatures, pairs: list[Pair]) -> float:

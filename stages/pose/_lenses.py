@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 from bisect import bisect
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
-from stages.pose._cameras import FOCAL_GUESS, given_camera, unknown_camera
+from stages.pose._agreement import agreement, posed_features
+from stages.pose._cameras import FOCAL_GUESS, FOCAL_GUESSES, given_camera, unknown_camera
 from stages.pose._features import Features
-from stages.pose._focal_length import determines_focal_length, turns_farther
+from stages.pose._focal_length import determines_focal_length, is_unlikely, turns_farther
 from stages.pose._matching import Pair
 from stages.pose._zoom import camera_after, is_zooming
 
 pycolmap = later("pycolmap")
 
-__all__ = ["Lenses", "has_zoomed", "zoom_warning"]
+__all__ = ["ZOOMED", "Lenses", "has_zoomed", "zoom_warning"]
 
 ZOOMED = 1 << 24
 """Id of the first camera that a zoom leads to. Those of shots are given out when keyframes arrive,
 and no id may depend on how many arrive together."""
+EXAMINED = 16
+"""Number of newest images that must agree with a model for a zoom to begin."""
 
 
 def has_zoomed(model: pycolmap.Reconstruction) -> bool:
@@ -56,10 +60,13 @@ class Lenses:
         self._changes: list[tuple[int, int, int]] = []
         """Shot, source index, and the id of the camera from there on; ascending."""
 
-    def of(self, keyframes: Keyframes, guess: float = FOCAL_GUESS) -> list[pycolmap.Camera]:
+    def of(
+        self, keyframes: Keyframes, guess: float = FOCAL_GUESS, *, estimated: bool = True
+    ) -> list[pycolmap.Camera]:
         """Return the camera of each keyframe, with its latest estimate.
 
-        An unknown one has a focal length of `guess`, as a share of the longer side.
+        An unknown one has a focal length of `guess`, as a share of the longer side. Without
+        `estimated`, all estimates are ignored.
         """
         height, width = keyframes.images.shape[1:3]
         cameras: dict[int, pycolmap.Camera] = {}
@@ -70,16 +77,23 @@ class Lenses:
                 continue
             if keyframes.intrinsics is None:
                 cameras[number] = unknown_camera(number, (width, height), guess, self.fov_deg)
-                cameras[number].has_prior_focal_length |= number in self._determined
+                cameras[number].has_prior_focal_length |= estimated and number in self._determined
                 before = [one for one in numbers if one in self._estimates]
                 known = before or sorted(one for one in self._estimates if one < number)
             else:
                 K = keyframes.intrinsics[row].ravel()
                 cameras[number] = given_camera(number, K, (width, height))
                 known = [number] if number in self._estimates else []
-            if known:
+            if known and estimated:
                 cameras[number].params = self._estimates[known[-1]]
         return [cameras[number] for number in numbers]
+
+    def alternatives(self, keyframes: Keyframes) -> Iterator[list[pycolmap.Camera]]:
+        """Yield the cameras to map keyframes again with: as estimated, then as at first."""
+        yield self.of(keyframes)
+        given = keyframes.intrinsics is not None or self.fov_deg is not None
+        for guess in FOCAL_GUESSES[: 1 if given else None]:
+            yield self.of(keyframes, guess, estimated=False)
 
     def follow_zoom(
         self,
@@ -116,7 +130,10 @@ class Lenses:
         same_shot = keyframes.shot[beside] == keyframes.shot[row]
         before = beside + int(np.sign(beside - row))
         likely |= has_zoomed(model) and is_zooming(model, beside + 1, before + 1)
-        if camera := camera_after(model, features, pair, row, likely=likely):
+        camera = camera_after(model, features, pair, row, likely=likely)
+        if camera and not (likely or _is_sound(model, pairs)):
+            camera = None
+        if camera:
             new = max([ZOOMED - 1, *self._estimates]) + 1
             self._determined |= {new} if number in self._determined else set()
             number, self._estimates[new] = new, np.array(camera.params)
@@ -170,3 +187,8 @@ class Lenses:
         self._ids, self._determined = dict(state["ids"]), set(state["known"])
         self._estimates = {int(number): params for number, params in state["estimates"].items()}
         self._changes = [tuple(change) for change in state["changes"]]
+
+
+def _is_sound(model: pycolmap.Reconstruction, pairs: list[Pair]) -> bool:
+    """Return whether a zoom may begin in a model; it would hide the errors of a wrong one."""
+    return not (is_unlikely(model) or agreement(posed_features(model, EXAMINED), pairs).doubtful)

@@ -58,6 +58,8 @@ LONG = 60
 a pattern that repeats itself would shift a short way by its period."""
 COMPARED = 40
 """Approximate number of matches that a pose is compared with."""
+JUMP_PX = 3 * POSE_ERROR_PX
+"""Reprojection error of the points of an adjacent keyframe from which a pose has jumped."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -144,7 +146,8 @@ def has_come_back(pairs: list[Pair], row: int) -> bool:
 def jumps(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> bool:
     """Return whether the pose of a keyframe contradicts its matches with an adjacent one.
 
-    These need no points, so they also tell where the camera has turned on the spot.
+    Epipolar lines need no points, so they also tell where the camera has turned on the spot. Only
+    points show a jump along the way, as past a row of equal doors.
     """
     posed = set(model.reg_image_ids())
     beside = [p for p in pairs if row in (p.i, p.j) and p.j == p.i + 1]
@@ -159,7 +162,28 @@ def jumps(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> bool:
     ]
     before, now = poses_of(images)
     distance = np.median(sampson(essential(now @ invert(before)), *rays))
-    return bool(distance * images[1].camera.mean_focal_length() > POSE_ERROR_PX)
+    if distance * images[1].camera.mean_focal_length() > POSE_ERROR_PX:
+        return True
+    here = int(pair.j == row)
+    return (
+        _displaced_px(model, images[here], images[1 - here], spread[:, [here, 1 - here]]) > JUMP_PX
+    )
+
+
+def _displaced_px(
+    model: pycolmap.Reconstruction, image: pycolmap.Image, other: pycolmap.Image, matches: Array
+) -> float:
+    """Return the median reprojection error in an image of the points that another one observes.
+
+    It is 0 if too few of their matches [M, 2] have a point.
+    """
+    known = matches[np.isin(matches[:, 1], other.get_observation_point2D_idxs())].tolist()
+    if len(known) < LEAST_COMMON:
+        return 0.0
+    xyz = np.array([model.point3D(other.point2D(k).point3D_id).xyz for _, k in known])
+    xy = np.array([image.point2D(k).xy for k, _ in known])
+    error_px = np.linalg.norm(image.camera.img_from_cam(image.cam_from_world() * xyz) - xy, axis=1)
+    return float(np.median(np.nan_to_num(error_px, nan=np.inf)))
 
 
 def plausible(model: pycolmap.Reconstruction, loop: Loop) -> bool:

@@ -28,6 +28,7 @@ from stages.pose._lenses import has_zoomed
 from stages.pose._loops import twins_warning
 from stages.pose._model_arrays import ModelArrays
 from stages.pose._places import select, with_largest
+from stages.pose._slow_zoom import zooms_slowly
 from stages.pose._structure import (
     GOOD_SHARE,
     Attempt,
@@ -38,6 +39,7 @@ from stages.pose._structure import (
 )
 from stages.pose._undistortion import UndistortedKeyframes
 from stages.pose._views import views_from
+from stages.pose._zoom import may_zoom
 
 pycolmap = later("pycolmap")
 
@@ -86,7 +88,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 18
+    version = 19
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -293,8 +295,10 @@ class Odometry(StructureFromMotion[C]):
         model = self._models.refined(self._models.all[0], keyframes)
         if agreement(posed_features(model), self._models.pairs).doubtful:
             return None
-        given = keyframes.intrinsics is not None and self.config.refine_intrinsics
-        unchecked = given and keeps_focal_length(model)
+        if may_zoom(keyframes) and zooms_slowly(model):
+            return None
+        kept = keeps_focal_length(model) or not self.config.refine_intrinsics
+        unchecked = keyframes.intrinsics is not None and kept
         if unchecked and with_better_intrinsics(copy(model), loss_scale_px(model)) is not None:
             return None
         views = views_from(model, keyframes, scale="arbitrary", normalize=False)

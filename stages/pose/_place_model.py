@@ -62,6 +62,8 @@ class PlaceModel:
     """Distance of its estimate from the one in use."""
     turned: bool = False
     """Whether the camera has turned on the spot, so that there are points with little parallax."""
+    remapped: int = 0
+    """Total number of images of the attempts to map it again."""
     loss_scale_px: float = LOSS_SCALE_PX[1]
     """Scale of the robust loss that suits the errors of the observations."""
     refined: dict[int, Array] = field(default_factory=dict[int, Array])
@@ -86,7 +88,7 @@ class PlaceModel:
             # An adjustment that was not applied is repeated.
             self.refined_at if self.adjustment is None else 0,
             *(self.converged_at, self.loop, self.bent, self.judged_at),
-            *(self.centered_at, self.off_center_px, self.turned),
+            *(self.centered_at, self.off_center_px, self.turned, self.remapped),
         ]
 
     def move_to(self, T_world_camera: Array) -> None:

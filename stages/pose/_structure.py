@@ -59,9 +59,10 @@ from stages.pose._patch_alignment import compile_kernels
 from stages.pose._pixel_aspect import aspect_warning
 from stages.pose._places import join_places, reconstruct_places, select
 from stages.pose._same_place import keep_one_place, show_one_place
+from stages.pose._slow_zoom import with_own_focal_lengths, zooms_slowly
 from stages.pose._turn_warning import turn_warning
 from stages.pose._views import views_from
-from stages.pose._zoom import end_of_zoom
+from stages.pose._zoom import end_of_zoom, may_zoom
 
 pycolmap = later("pycolmap")
 
@@ -171,7 +172,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 9
+    version = 10
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -379,6 +380,11 @@ class StructureFromMotion(ColmapStage[C]):
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)
         count, jumped = model.num_points3D(), verdict.jumps
+        if may_zoom(keyframes) and not jumped and zooms_slowly(model):
+            zoomed = replace(attempt, models=[with_own_focal_lengths(model)])
+            second = self._adjusted(zoomed, keyframes, refines=True)
+            if second[1].resolves(verdict):
+                return *second, None
         if verdict.doubtful or not count:
             for other, known, refined in self._other_ways(attempt, keyframes, verdict):
                 if other.views >= GOOD_SHARE * attempt.views:
@@ -463,7 +469,7 @@ class StructureFromMotion(ColmapStage[C]):
 
     def _map_zoom(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
         """Map the keyframes of a video in order, with their zooms; None if they show none."""
-        if keyframes.intrinsics is not None or keyframes.names or has_zoomed(attempt.models[0]):
+        if not may_zoom(keyframes) or has_zoomed(attempt.models[0]):
             return None
         features, pairs = attempt.matched.features, attempt.matched.pairs
         size = keyframes.images.shape[2], keyframes.images.shape[1]

@@ -14,7 +14,7 @@ from itertools import groupby
 
 import numpy as np
 
-from pipeline.contract import Array
+from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._features import Features
 from stages.pose._mapping import FOCAL_RATIOS, POSE_ERROR_PX
@@ -23,7 +23,7 @@ from stages.pose._parallax import ParallaxEvidence, has_parallax
 
 pycolmap = later("pycolmap")
 
-__all__ = ["camera_after", "end_of_zoom", "is_zooming"]
+__all__ = ["camera_after", "end_of_zoom", "is_zooming", "may_zoom"]
 
 LEAST_POINTS, MOST_POINTS = 30, 150
 """Numbers of points among which a keyframe is located."""
@@ -43,6 +43,11 @@ GOING_ON = 0.005
 """Change between two adjusted focal lengths from which a zoom has not ended."""
 SCALED = 0.04
 """Change of the logarithm of the scale from which two keyframes are tested for parallax."""
+
+
+def may_zoom(keyframes: Keyframes) -> bool:
+    """Return whether keyframes are those of a video whose source gives no focal length."""
+    return keyframes.intrinsics is None and not keyframes.names
 
 
 def camera_after(
@@ -74,11 +79,13 @@ def camera_after(
         return None
     zoom = abs(np.log(camera.focal_length / beside.camera.focal_length))
     usual_px = _error_px(start, features[other].xy[there[known]], xyz, beside.camera)
-    if free_px > WORSE * usual_px or (zoom < LEAST_ZOOM and not likely):
+    if zoom < LEAST_ZOOM and not likely:
         return None
-    if likely:
-        return camera
     _, fixed_px = _located(start, xy, xyz, beside.camera, free=False)
+    if likely:
+        return camera if free_px <= max(WORSE * usual_px, fixed_px / WORSE) else None
+    if free_px > WORSE * usual_px:
+        return None
     gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
     turn = pose.rotation.angle_to(start.rotation)
     needed = SIGNIFICANT_IN_TURN if zoom < LEAST_ZOOM + turn else SIGNIFICANT
