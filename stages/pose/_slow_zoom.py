@@ -32,11 +32,11 @@ OBSERVATIONS, LEAST_TRACK = 80, 3
 """Number of observations per image that are examined, and that each of their points needs."""
 STEPS, CONVERGED = 15, 1e-3
 """Maximum number of iterations, and the relative decrease of the loss at which they end."""
-BETTER = 1.08
-"""Factor by which own focal lengths must lower the loss. Measured on eleven real clips without a
-zoom: at most 1.04."""
-LEAST_CHANGE, SMOOTHED = 0.015, 5
-"""Range that their logarithms must have, after a median over so many images."""
+SMOOTHED = 5
+"""Number of images over which the median of their own focal lengths is taken."""
+LEAST_EVIDENCE = 2e-3
+"""Range of the logarithm of these medians, times the share by which the loss is higher without
+them, from which a camera zooms. Measured on eleven real clips without a zoom: at most 7e-4."""
 
 
 def zooms_slowly(model: pycolmap.Reconstruction) -> bool:
@@ -60,10 +60,9 @@ def zooms_slowly(model: pycolmap.Reconstruction) -> bool:
         keep_prior=False,
         converged=CONVERGED,
     )
-    if adjust(shared) <= BETTER * adjust(own):
-        return False
-    change = np.log(_focal_px(own) / _focal_px(shared))
-    return bool(np.ptp(np.median(sliding_window_view(change, SMOOTHED), axis=1)) > LEAST_CHANGE)
+    gain = adjust(shared) / adjust(own) - 1
+    change = sliding_window_view(np.log(_focal_px(own) / _focal_px(shared)), SMOOTHED)
+    return bool(gain * np.ptp(np.median(change, axis=1)) > LEAST_EVIDENCE)
 
 
 def with_own_focal_lengths(model: pycolmap.Reconstruction) -> pycolmap.Reconstruction:

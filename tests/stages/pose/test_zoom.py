@@ -9,9 +9,10 @@ from pipeline.contract import Context, Event, Keyframes, Loss, Views, Warn
 from stages.pose import odometry
 from stages.pose._growing_models import GrowingModels
 from stages.pose._places import select
+from stages.pose._zoom import camera_after
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of, pose
-from tests.support.scenes import Segment, Truth, film, trajectory_error
+from tests.support.scenes import Effects, Segment, Truth, film, trajectory_error
 
 FPS = 4
 
@@ -142,3 +143,39 @@ def test_the_first_turn_after_a_straight_way_corrects_the_one_focal_length() -> 
     views = grown(opened([]), keyframes_of(truth, 1))
     assert len(np.unique(views.intrinsics[:, 0, 0])) == 1
     assert_true(views, truth)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("model", "rate"), [("colmap", 0.007), ("odometry", 0.004)])
+def test_a_slow_zoom_is_found_at_the_end(model: str, rate: float) -> None:
+    truth = filmed(("truck-left", 1.75), ("pan-right", 0.5), ("truck-left", 1.75), seed=0)
+    focal_px = truth.path.focal_px * np.exp(rate * np.arange(len(truth)))
+    # With noise, the check against the images does not notice it.
+    noise = (Effects(noise=8),)
+    truth = replace(truth, path=replace(truth.path, focal_px=focal_px), effects=noise)
+    shown, events = keyframes_of(truth, 1), list[Event]()
+    if model == "colmap":
+        views, events = pose(shown)
+    else:
+        views = state(opened(events), shown)
+    assert_true(views, truth)
+    assert not any(isinstance(event, Loss) for event in events)
+    assert any(text.startswith("the camera zooms") for text in warnings(events))
+
+
+@pytest.mark.slow
+def test_a_step_of_a_zoom_that_goes_on_may_fit_worse_than_its_neighbor(zoom: Truth) -> None:
+    shown = until(keyframes_of(zoom, 1), 7)
+    models = GrowingModels(
+        features=800, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
+    )
+    models.add(shown)
+    model, last = models.all[0], models.features[-1]
+    noise = np.random.default_rng(0).normal(0, 0.5, last.xy.shape)
+    enlarged = replace(last, xy=1.4 * (last.xy - (200, 112)) + (200, 112) + noise)
+    (pair,) = (pair for pair in models.pairs if (pair.i, pair.j) == (5, 6))
+    features = [*models.features[:-1], enlarged]
+    assert camera_after(model, features, pair, 6, likely=False) is None
+    camera = camera_after(model, features, pair, 6, likely=True)
+    assert camera is not None
+    assert camera.focal_length == pytest.approx(1.4 * model.image(6).camera.focal_length, rel=0.02)
