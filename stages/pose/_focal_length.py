@@ -24,7 +24,7 @@ __all__ = [
     "focal_warning",
     "has_diverged",
     "has_prior",
-    "is_unlikely",
+    "is_far_too_long",
     "keeps_focal_length",
     "turns_farther",
 ]
@@ -42,6 +42,9 @@ films that go straight: below, 13 of 23 are 8 to 132 % off; above, none more tha
 LIKELY_FOCAL = (0.45, 1.2)
 """Range of focal length over longer side, 96 to 45 degrees of view, that a growing model does not
 leave without evidence. Measured on a slider: from 2.2, a later turn no longer corrected it."""
+LONGEST_FOCAL = 1.8
+"""Such a share from which a model without evidence is probably wrong. Measured before a mirror: 2.5
+in a wrong one; on a slider, 1.35 in one that later images corrected."""
 
 
 def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
@@ -77,9 +80,9 @@ def has_diverged(before: pycolmap.Reconstruction, after: pycolmap.Reconstruction
     return not likely and _is_unknown(after)
 
 
-def is_unlikely(model: pycolmap.Reconstruction) -> bool:
-    """Return whether a focal length is one that few cameras have, without evidence for it."""
-    return not LIKELY_FOCAL[0] <= _focal(model)[1] <= LIKELY_FOCAL[1] and _is_unknown(model)
+def is_far_too_long(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length is longer than `LONGEST_FOCAL`, without evidence for it."""
+    return _focal(model)[1] > LONGEST_FOCAL and _is_unknown(model)
 
 
 def focal_warning(model: pycolmap.Reconstruction) -> str:

@@ -13,7 +13,7 @@ from pipeline.errors import later
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import FOCAL_GUESS, FOCAL_GUESSES, given_camera, unknown_camera
 from stages.pose._features import Features
-from stages.pose._focal_length import determines_focal_length, is_unlikely, turns_farther
+from stages.pose._focal_length import determines_focal_length, is_far_too_long, turns_farther
 from stages.pose._matching import Pair
 from stages.pose._zoom import camera_after, is_zooming
 
@@ -191,4 +191,6 @@ class Lenses:
 
 def _is_sound(model: pycolmap.Reconstruction, pairs: list[Pair]) -> bool:
     """Return whether a zoom may begin in a model; it would hide the errors of a wrong one."""
-    return not (is_unlikely(model) or agreement(posed_features(model, EXAMINED), pairs).doubtful)
+    return not (
+        is_far_too_long(model) or agreement(posed_features(model, EXAMINED), pairs).doubtful
+    )
