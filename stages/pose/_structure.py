@@ -45,7 +45,7 @@ from stages.pose._failure_reasons import (
     why_nothing_to_map,
 )
 from stages.pose._features import Features
-from stages.pose._focal_length import focal_warning
+from stages.pose._focal_length import focal_warning, is_far_too_long
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
@@ -383,7 +383,7 @@ class StructureFromMotion(ColmapStage[C]):
         if may_zoom(keyframes) and not jumped and zooms_slowly(model):
             zoomed = replace(attempt, models=[with_own_focal_lengths(model)])
             second = self._adjusted(zoomed, keyframes, refines=True)
-            if second[1].resolves(verdict):
+            if second[1].resolves(verdict) and not is_far_too_long(second[0]):
                 return *second, None
         if verdict.doubtful or not count:
             for other, known, refined in self._other_ways(attempt, keyframes, verdict):
