@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import ClassVar, TypeVar
 
 import numpy as np
@@ -380,13 +380,19 @@ class StructureFromMotion(ColmapStage[C]):
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)
         count, jumped = model.num_points3D(), verdict.jumps
-        if may_zoom(keyframes) and not jumped and zooms_slowly(model):
-            zoomed = replace(attempt, models=[with_own_focal_lengths(model)])
-            second = self._adjusted(zoomed, keyframes, refines=True)
+        failed = verdict.doubtful or not count
+        # A fast zoom is mapped more exactly in order than it is repaired afterwards.
+        zoomed = self._map_zoom(attempt, keyframes) if failed else None
+        if may_zoom(keyframes) and not (zoomed or jumped) and zooms_slowly(model):
+            own = replace(attempt, models=[with_own_focal_lengths(model)])
+            second = self._adjusted(own, keyframes, refines=True)
             if second[1].resolves(verdict) and not is_far_too_long(second[0]):
                 return *second, None
-        if verdict.doubtful or not count:
-            for other, known, refined in self._other_ways(attempt, keyframes, verdict):
+        if failed:
+            first = [(zoomed, keyframes, refines)] if zoomed else []
+            for other, known, refined in chain(
+                first, self._other_ways(attempt, keyframes, verdict)
+            ):
                 if other.views >= GOOD_SHARE * attempt.views:
                     second = self._adjusted(other, known, refines=refined)
                     # Nothing is left to contradict a model whose points were all rejected.
@@ -439,8 +445,6 @@ class StructureFromMotion(ColmapStage[C]):
             The attempt, the keyframes that it used, and whether it refines intrinsics.
         """
         matched, refines = attempt.matched, self._refines_intrinsics(keyframes)
-        if zoomed := self._map_zoom(attempt, keyframes):
-            yield zoomed, keyframes, refines
         if verdict.jumps:
             # Places that look alike are far apart in time; neighbors suffice to connect the path.
             near = [pair for pair in matched.pairs if pair.j - pair.i <= NEAR]
