@@ -172,7 +172,9 @@ def _summarize(run: Run, console: Console) -> None:
     else:
         seconds, memory = run.manifest["seconds"], run.manifest["peak_memory_bytes"]
         console.print(f"{seconds:.1f} s, {decimal(memory)} of memory at most")
-    skipped = [s["step"] for s in run.manifest["stages"] if s["state"] == "skipped"]
+    stages = run.manifest["stages"]
+    ran = {stage["step"] for stage in stages if stage["state"] != "skipped"}
+    skipped = [stage["step"] for stage in stages if stage["step"] not in ran]
     if run.exit_code:
         console.print(
             f"[yellow]{len(run.losses)} part(s) could not be made[/]"

@@ -60,6 +60,8 @@ held to keep the scale, as by COLMAP. After a turn on the spot it is noise, and 
 collapse the model: the scale is then left free, and restored afterwards."""
 LOCAL_STEPS, LOCALLY_CONVERGED = 15, 1e-3
 """`STEPS` and `CONVERGED` for a few images among fixed ones."""
+UNDAMPED_RADIUS = 1e8
+"""Initial radius of Ceres' trust region for steps without damping; its default is 1e4."""
 ROUGH_STEPS = 5
 """Number of iterations before the errors are measured."""
 CONTRADICTION = 1.002
@@ -155,6 +157,7 @@ def solve(
     keep_prior: bool = True,
     converged: float = CONVERGED,
     steady: float = 0.0,
+    damped: bool = True,
 ) -> float:
     """Adjust a model in place and return the remaining loss; infinite if it has no points.
 
@@ -168,6 +171,8 @@ def solve(
         keep_prior: Whether a prior focal length stays unless the camera turns.
         converged: Relative decrease of the loss per iteration below which the adjustment ends.
         steady: Relative change of the parameters per iteration below which it ends as well.
+        damped: Whether the first steps are short. Where focal length and depth change together,
+            these gain so little that the adjustment of a converged model ends at once.
     """
     if not model.num_points3D():
         return np.inf
@@ -178,6 +183,8 @@ def solve(
     options.refine_extra_params = refine_intrinsics and refine_distortion is not False
     options.refine_principal_point = refine_principal_point
     options.ceres.solver_options.parameter_tolerance = steady
+    if not damped:
+        options.ceres.solver_options.initial_trust_region_radius = UNDAMPED_RADIUS
     everything = pycolmap.BundleAdjustmentConfig()
     images = [model.image(image_id) for image_id in sorted(model.reg_image_ids())]
     for image in images:

@@ -21,12 +21,16 @@ pycolmap = later("pycolmap")
 
 __all__ = [
     "determines_focal_length",
+    "field_of_view_deg",
+    "focal_share",
     "focal_warning",
     "has_diverged",
+    "has_evidence",
     "has_prior",
     "is_far_too_long",
     "keeps_focal_length",
     "turns_farther",
+    "unusual_lens_warning",
 ]
 
 ENOUGH_TURN = np.radians(2.0)
@@ -45,6 +49,9 @@ leave without evidence. Measured on a slider: from 2.2, a later turn no longer c
 LONGEST_FOCAL = 1.8
 """Such a share from which a model without evidence is probably wrong. Measured before a mirror: 2.5
 in a wrong one; on a slider, 1.35 in one that later images corrected."""
+USUAL_DEG = (20.0, 125.0)
+"""Range of fields of view that an estimate is believed in. Measured on real footage with a zoom
+that was taken for a motion: 7 to 12 degrees, and residuals like noise."""
 
 
 def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
@@ -75,14 +82,14 @@ def has_diverged(before: pycolmap.Reconstruction, after: pycolmap.Reconstruction
     Measured on a slider: in two of four starts it fell to 2 % of the true one, and no further image
     got a pose.
     """
-    start, end = _focal(before)[1], _focal(after)[1]
+    start, end = focal_share(before), focal_share(after)
     likely = min(LIKELY_FOCAL[0], start) <= end <= max(LIKELY_FOCAL[1], start)
     return not likely and _is_unknown(after)
 
 
 def is_far_too_long(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length is longer than `LONGEST_FOCAL`, without evidence for it."""
-    return _focal(model)[1] > LONGEST_FOCAL and _is_unknown(model)
+    return focal_share(model) > LONGEST_FOCAL and _is_unknown(model)
 
 
 def focal_warning(model: pycolmap.Reconstruction) -> str:
@@ -99,13 +106,37 @@ def focal_warning(model: pycolmap.Reconstruction) -> str:
     )
 
 
+def unusual_lens_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about an estimated field of view that few cameras have; else nothing."""
+    view_deg = field_of_view_deg(model)
+    if USUAL_DEG[0] <= view_deg <= USUAL_DEG[1]:
+        return ""
+    narrow = view_deg < USUAL_DEG[0]
+    return (
+        f"the estimated field of view is {'below' if narrow else 'above'} "
+        f"{USUAL_DEG[0 if narrow else 1]:.0f} degrees: unless the camera has such a lens, the "
+        "place is wrong; keep its zoom fixed, and give the field of view, such as pose.fov_deg=70"
+    )
+
+
+def field_of_view_deg(model: pycolmap.Reconstruction) -> float:
+    """Return the median field of view of the images, across their longer side."""
+    return float(np.degrees(2 * np.arctan(0.5 / focal_share(model))))
+
+
+def has_evidence(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the camera turns enough, if only by a tremor, for a rough focal length."""
+    return _evidence(model) >= LEAST_EVIDENCE
+
+
+def focal_share(model: pycolmap.Reconstruction) -> float:
+    """Return the median focal length of the images over their longer side."""
+    return _focal(model)[1]
+
+
 def _is_unknown(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera turns too little to be seen."""
-    return (
-        not determines_focal_length(model)
-        and not has_prior(_cameras(model))
-        and _evidence(model) < LEAST_EVIDENCE
-    )
+    return not (determines_focal_length(model) or has_prior(_cameras(model)) or has_evidence(model))
 
 
 def _evidence(model: pycolmap.Reconstruction) -> float:

@@ -34,6 +34,7 @@ from stages.pose._initialization import (
     pairs_to_begin,
     repair_beginning,
 )
+from stages.pose._late_masks import without_overlay
 from stages.pose._lenses import Lenses
 from stages.pose._loops import (
     RECENT,
@@ -47,7 +48,14 @@ from stages.pose._loops import (
     too_short,
 )
 from stages.pose._mapping import GROWN, Mapper, fill_cache, fill_database, triangulate
-from stages.pose._matching import Pair, pack_matches, pairs_with_earlier, unpack_matches, verify
+from stages.pose._matching import (
+    Pair,
+    pack_matches,
+    pairs_with_earlier,
+    renumbered,
+    unpack_matches,
+    verify,
+)
 from stages.pose._merging import matches_between, merged_poses
 from stages.pose._pair_selection import RETRIED, pairs_around, pairs_until, partners
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
@@ -172,6 +180,7 @@ class GrowingModels:
             self._restore(self._snapshot, keyframes)
             self._snapshot = None
         new = self._take_over(keyframes)
+        self.features, self.pairs = without_overlay(keyframes, self.features, self.pairs, self.all)
         if matched is not None:
             self.features, self.pairs = list(matched[0]), list(matched[1])
         elif len(new):
@@ -256,16 +265,7 @@ class GrowingModels:
         self.index = keyframes.index
         if now != list(range(len(now))):
             self._smooth = SmoothedImages()
-            features = [Features.none()] * len(number)
-            for before, row in enumerate(now):
-                if row >= 0:
-                    features[row] = self.features[before]
-            self.features = features
-            self.pairs = [
-                replace(pair, i=now[pair.i], j=now[pair.j])
-                for pair in self.pairs
-                if min(now[pair.i], now[pair.j]) >= 0
-            ]
+            self.features, self.pairs = renumbered(self.features, self.pairs, now, len(number))
             self._places = [
                 moved for place in self._places if (moved := self._moved(keyframes, place, now))
             ]

@@ -24,6 +24,8 @@ __all__ = ["ZOOMED", "Lenses", "has_zoomed", "zoom_warning"]
 ZOOMED = 1 << 24
 """Id of the first camera that a zoom leads to. Those of shots are given out when keyframes arrive,
 and no id may depend on how many arrive together."""
+VARIES = 0.05
+"""Range of the logarithm of the focal lengths of a shot that counts as a zoom."""
 EXAMINED = 16
 """Number of newest images that must agree with a model for a zoom to begin."""
 
@@ -34,9 +36,12 @@ def has_zoomed(model: pycolmap.Reconstruction) -> bool:
     return len(numbers) > 1 and max(numbers) >= ZOOMED
 
 
-def zoom_warning(model: pycolmap.Reconstruction) -> str:
-    """Return the warning about a zoom; empty if there is none."""
-    if not has_zoomed(model):
+def zoom_warning(model: pycolmap.Reconstruction, shot: Array) -> str:
+    """Return the warning about a zoom within a `shot` [K] of the keyframes; else nothing."""
+    ids = np.array(model.reg_image_ids())
+    focal = np.log([model.image(one).camera.mean_focal_length() for one in ids.tolist()])
+    varies = any(np.ptp(focal[shot[ids - 1] == one]) > VARIES for one in np.unique(shot[ids - 1]))
+    if not (varies or has_zoomed(model)):
         return ""
     return (
         "the camera zooms; its focal length is followed, but where it zooms slowly while it "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import cv2
@@ -17,10 +17,12 @@ from stages.pose._retrieval import most_similar
 
 __all__ = [
     "EPIPOLAR_PX",
+    "MIN_INLIERS",
     "Pair",
     "choose_pairs",
     "pack_matches",
     "pairs_with_earlier",
+    "renumbered",
     "unpack_matches",
     "verify",
 ]
@@ -152,6 +154,18 @@ def _fitting(p: Array, q: Array, *, quick: bool) -> Array:
     if fits is None:
         _, fits = cv2.findFundamentalMat(p, q, cv2.FM_RANSAC, EPIPOLAR_PX, CONFIDENCE, TRIALS)
     return np.zeros(len(p), np.bool_) if fits is None else fits.ravel() > 0
+
+
+def renumbered(
+    features: list[Features], pairs: list[Pair], rows: list[int], count: int
+) -> tuple[list[Features], list[Pair]]:
+    """Return those of `count` keyframes, given the new row of each earlier one, or -1."""
+    moved = [Features.none()] * count
+    for some, row in zip(features, rows, strict=True):
+        if row >= 0:
+            moved[row] = some
+    left = [pair for pair in pairs if min(rows[pair.i], rows[pair.j]) >= 0]
+    return moved, [replace(pair, i=rows[pair.i], j=rows[pair.j]) for pair in left]
 
 
 def pack_matches(features: list[Features], pairs: list[Pair]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import errno
 import os
 import struct
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Self
@@ -86,6 +86,12 @@ class ModelArrays:
             points=np.ascontiguousarray(known["xyz"]),
             error_px=np.ascontiguousarray(known["error"]),
         )
+
+    def of_images(self, image_ids: Array) -> Self:
+        """Return some of the images, by ascending id, with all points."""
+        views = np.searchsorted(self.image_id, image_ids).tolist()
+        xy, point = ([some[view] for view in views] for some in (self.xy, self.point))
+        return replace(self, image_id=image_ids, xy=xy, point=point)
 
     def observations(self) -> tuple[Array, Array, Array, Array]:
         """Return every observation, image by image.

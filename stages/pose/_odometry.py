@@ -19,7 +19,7 @@ from stages.pose._agreement import agreement, posed_features
 from stages.pose._baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._coverage import Coverage
-from stages.pose._doubts import Doubts
+from stages.pose._doubts import Doubts, LensDoubts, stretch_warning
 from stages.pose._failure_reasons import enough_views, why_no_motion
 from stages.pose._focal_length import keeps_focal_length
 from stages.pose._front_end import FrontEnd
@@ -88,7 +88,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 19
+    version = 20
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -103,7 +103,7 @@ class Odometry(StructureFromMotion[C]):
         self._grown_places: list[Array] = []
         """Source indices of the keyframes of each place when the stream ended."""
         self._coverage = Coverage()
-        self._doubts = Doubts()
+        self._doubts, self._lens_doubts = Doubts(), LensDoubts()
         self._warned_of: set[str] = set()
         self._examined = 0
         """Number of images of the place when the shape of its pixels was last examined."""
@@ -262,12 +262,10 @@ class Odometry(StructureFromMotion[C]):
             model = self._models.refined(model, keyframes)
         arrays = ModelArrays.of(model)
         if archived and keyframes.full:
-            verdict = agreement(posed_features(model, arrays=arrays), self._models.pairs)
-            if verdict.doubtful:
-                until_s, why = keyframes.pts_ns[-1] / 1e9, verdict.reason(keyframes.pts_ns)
-                self.warn(f"the poses before {until_s:.1f} s are not reliable: {why}", lasting=True)
-        elif text := self._doubts.warning(model, arrays, self._models.pairs, keyframes):
-            self.warn(text)
+            if text := stretch_warning(model, arrays, self._models.pairs, keyframes):
+                self.warn(text, lasting=True)
+        else:
+            self._warn_of_doubts(model, arrays, keyframes)
         self.measure("registered_share", model.num_reg_images() / len(keyframes.index))
         # Rare states are not worth a copy of all images in between.
         undistorted = self._undistorted if exact else None
@@ -286,6 +284,15 @@ class Odometry(StructureFromMotion[C]):
         self._examined = count if due else min(count, self._examined)
         self._warn_of_camera(model, views, keyframes, pixels=due)
         return replace(views, growing=True, incremental=True, archived=archived)
+
+    def _warn_of_doubts(
+        self, model: pycolmap.Reconstruction, arrays: ModelArrays, keyframes: Keyframes
+    ) -> None:
+        text = self._doubts.warning(model, arrays, self._models.pairs, keyframes)
+        if not text and self.config.growth < EXACT:
+            text = self._lens_doubts.warning(model, arrays, keyframes)
+        if text:
+            self.warn(text)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
         """Return the place as it has grown; None unless it is the only one, whole and reliable."""
@@ -306,4 +313,5 @@ class Odometry(StructureFromMotion[C]):
         self._name_left_out(keyframes, np.isin(keyframes.index, views.index), np.zeros(count, bool))
         self._measure(model, views)
         self._warn_of_camera(model, views, keyframes)
+        self._warn_of_prior(model, keyframes)
         return replace(views, incremental=True)

@@ -45,7 +45,8 @@ from stages.pose._failure_reasons import (
     why_nothing_to_map,
 )
 from stages.pose._features import Features
-from stages.pose._focal_length import focal_warning, is_far_too_long
+from stages.pose._focal_length import focal_warning, is_far_too_long, unusual_lens_warning
+from stages.pose._focal_prior import prior_warning
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
@@ -172,7 +173,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 10
+    version = 11
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -260,6 +261,7 @@ class StructureFromMotion(ColmapStage[C]):
             self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
         self._warn_of_camera(place.model, views, place.keyframes)
+        self._warn_of_prior(place.model, place.keyframes)
         self._measure(place.model, views)
         self.measure("unexplained_by_turn_share", place.matched.evidence.unexplained)
         self.measure("contradicted_matches_share", verdict.contradicted)
@@ -277,15 +279,21 @@ class StructureFromMotion(ColmapStage[C]):
         pixels: bool = True,
     ) -> None:
         """Report an unknown focal length; in a video, zooms, turns and squeezed `pixels`."""
-        if text := focal_warning(model):
+        estimated = keyframes.intrinsics is None and self.config.fov_deg is None
+        if text := focal_warning(model) or (estimated and unusual_lens_warning(model)):
             # It does not last: a camera that still runs may turn later.
             self.warn(text)
         if keyframes.names:
             return
-        self._check("zoom", partial(zoom_warning, model))
+        self._check("zoom", partial(zoom_warning, model, keyframes.shot))
         self._check("turn", partial(turn_warning, views))
         if pixels and keyframes.intrinsics is None:
             self._check("pixels", partial(aspect_warning, model))
+
+    def _warn_of_prior(self, model: pycolmap.Reconstruction, keyframes: Keyframes) -> None:
+        """Report a field of view that a finished model contradicts; `adjust` tests intrinsics."""
+        if keyframes.intrinsics is None and (text := prior_warning(model)):
+            self.warn(text)
 
     def _check(self, topic: str, warning: Callable[[], str]) -> bool:
         """Give the warning on a topic, unless it is empty; return whether it was given."""
