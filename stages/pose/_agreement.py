@@ -59,6 +59,8 @@ BENT_SIDE = 1.1e-4
 poses are hardly affected; not as an angle, since a wrong focal length would hide it. Measured,
 relative to the median: rendered rooms 0.1 to 0.3, nine real clips 0.1 to 0.5, with a large moving
 object 0.7 to 4.1 (0.9e-4 to 6e-4 of the side)."""
+STRAIGHTER = 0.5
+"""Share of the systematic residuals below which another kind of lens is the right one."""
 LEAST_KEPT = 0.25
 """Share of the points that the final adjustment must keep. Measured on a sideways walk with 0.09:
 depth 34 % off, and too few points for the other signs."""
@@ -179,6 +181,14 @@ class Agreement:
         error_px = min(self.error_px, first.error_px) if first.bent else self.error_px
         return not replace(self, error_px=error_px).doubtful
 
+    def straightens(self, first: Agreement) -> bool:
+        """Return whether this model, with another kind of lens, is to replace a first one.
+
+        It may still be bent, as by a rolling shutter.
+        """
+        sound = not (self.collapsed or self.jumps or self.mixed)
+        return sound and self.bent_px < STRAIGHTER * first.bent_px
+
     def reason(self, pts_ns: Array) -> str:
         """Return why the reconstruction is doubtful, with figures.
 
@@ -219,8 +229,8 @@ class Agreement:
         return (
             "the reconstruction does not fit the images: neighboring features are off by the same "
             f"{self.bent_px:.2f} px (median error {self.error_px:.2f} px); something large moves "
-            "and no mask covers it, the camera zooms or has a rolling shutter, or the "
-            "intrinsics are wrong"
+            "and no mask covers it, the camera zooms, has a rolling shutter or a fisheye "
+            "(pose.fisheye=true), or the intrinsics are wrong"
         )
 
 

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
+from stages.pose._fisheye import FISHEYE
 
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "ANY_LENS",
     "FOCAL_GUESS",
     "FOCAL_GUESSES",
+    "LensPrior",
     "cameras_for",
     "given_camera",
     "unknown_camera",
@@ -26,8 +29,23 @@ from phones and cameras has 0.7 to 1.1 (the real clips here: 0.58 to 1.12)."""
 FOCAL_GUESSES = FOCAL_GUESS, 0.6, 1.5
 """Focal lengths that few images are tried with. Where the camera walks ahead and turns, a model
 that begins too far off leaves most of them out."""
+FISHEYE_GUESS = 0.55
+"""`FOCAL_GUESS` of a fisheye: 104 degrees of view."""
 SHOT_MIN_KEYFRAMES = 5
 """Below this mean number of keyframes per shot, all shots share one focal length."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class LensPrior:
+    """What is known about a lens whose intrinsics the source does not give."""
+
+    fov_deg: float | None = None
+    """Field of view across the longer side."""
+    fisheye: bool | None = None
+    """Whether it is one; if that is unknown, an ordinary lens is tried first."""
+
+
+ANY_LENS = LensPrior()
 
 
 def cameras_for(
@@ -35,13 +53,13 @@ def cameras_for(
     *,
     each: bool = False,
     guess: float = FOCAL_GUESS,
-    fov_deg: float | None = None,
+    lens: LensPrior = ANY_LENS,
 ) -> list[pycolmap.Camera]:
     """Return the camera of every keyframe; keyframes that share one share its `camera_id`.
 
     Given intrinsics yield pinhole cameras. Otherwise there is one camera with radial distortion
     per shot, since a cut often means another lens, and per size and orientation of photographs, or
-    with `each` one per keyframe. For `guess` and `fov_deg` see `unknown_camera`.
+    with `each` one per keyframe. For `guess` and `lens` see `unknown_camera`.
     """
     height, width = keyframes.images.shape[1:3]
     count = len(keyframes.index)
@@ -60,7 +78,7 @@ def cameras_for(
         both = np.stack([which, keyframes.camera])
         which = np.unique(both, axis=1, return_inverse=True)[1].ravel()
     unknown = {
-        n: unknown_camera(n + 1, (width, height), guess, fov_deg) for n in np.unique(which).tolist()
+        n: unknown_camera(n + 1, (width, height), guess, lens) for n in np.unique(which).tolist()
     }
     return [unknown[n] for n in which.tolist()]
 
@@ -73,18 +91,21 @@ def with_usable_intrinsics(keyframes: Keyframes) -> Keyframes:
 
 
 def unknown_camera(
-    camera_id: int, size: tuple[int, int], guess: float = FOCAL_GUESS, fov_deg: float | None = None
+    camera_id: int, size: tuple[int, int], guess: float = FOCAL_GUESS, lens: LensPrior = ANY_LENS
 ) -> pycolmap.Camera:
     """Return a camera to be estimated, for images of `size` (width, height).
 
     Its focal length begins with `guess`, as a share of the longer side. If the field of view across
-    that side is known, `fov_deg` gives a prior instead: see `_focal_length.py`.
+    that side is known, it gives a prior instead: see `_focal_length.py`.
     """
-    share = guess if fov_deg is None else 0.5 / np.tan(np.radians(fov_deg) / 2)
-    camera = pycolmap.Camera.create_from_model_id(
-        camera_id, pycolmap.CameraModelId.SIMPLE_RADIAL, share * max(size), *size
-    )
-    camera.has_prior_focal_length = fov_deg is not None
+    model, share = "SIMPLE_RADIAL", guess
+    if lens.fisheye:
+        model, share = FISHEYE, guess * FISHEYE_GUESS / FOCAL_GUESS
+    if lens.fov_deg is not None:
+        half = np.radians(lens.fov_deg) / 2
+        share = 0.5 / (half if lens.fisheye else np.tan(half))
+    camera = pycolmap.Camera.create_from_model_name(camera_id, model, share * max(size), *size)
+    camera.has_prior_focal_length = lens.fov_deg is not None
     return camera
 
 

@@ -15,6 +15,7 @@ import numpy as np
 from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import invert
+from stages.pose._fisheye import is_fisheye
 from stages.pose._model_arrays import poses_of
 
 pycolmap = later("pycolmap")
@@ -109,9 +110,9 @@ def focal_warning(model: pycolmap.Reconstruction) -> str:
 def unusual_lens_warning(model: pycolmap.Reconstruction) -> str:
     """Return the warning about an estimated field of view that few cameras have; else nothing."""
     view_deg = field_of_view_deg(model)
-    if USUAL_DEG[0] <= view_deg <= USUAL_DEG[1]:
-        return ""
     narrow = view_deg < USUAL_DEG[0]
+    if not narrow and (view_deg <= USUAL_DEG[1] or is_fisheye(next(_cameras(model)))):
+        return ""
     return (
         f"the estimated field of view is {'below' if narrow else 'above'} "
         f"{USUAL_DEG[0 if narrow else 1]:.0f} degrees: unless the camera has such a lens, the "
@@ -121,7 +122,8 @@ def unusual_lens_warning(model: pycolmap.Reconstruction) -> str:
 
 def field_of_view_deg(model: pycolmap.Reconstruction) -> float:
     """Return the median field of view of the images, across their longer side."""
-    return float(np.degrees(2 * np.arctan(0.5 / focal_share(model))))
+    half = 0.5 / focal_share(model)
+    return float(np.degrees(2 * (half if is_fisheye(next(_cameras(model))) else np.arctan(half))))
 
 
 def has_evidence(model: pycolmap.Reconstruction) -> bool:

@@ -19,7 +19,7 @@ from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
 from stages.pose._agreement import NEAR
-from stages.pose._cameras import FOCAL_GUESSES
+from stages.pose._cameras import ANY_LENS, FOCAL_GUESSES, LensPrior
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features
 from stages.pose._front_end import FrontEnd, SiftFrontEnd, is_large
@@ -111,7 +111,7 @@ class GrowingModels:
         exact: bool,
         seed: int,
         front_end: FrontEnd | None = None,
-        fov_deg: float | None = None,
+        lens: LensPrior = ANY_LENS,
     ) -> None:
         """Start without keyframes.
 
@@ -123,15 +123,14 @@ class GrowingModels:
             exact: Whether all states are to be exact, not only those that are `refined`.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
-            fov_deg: Field of view across the longer side, if it is known.
+            lens: What is known about the lens.
         """
-        self._exact, self._front_end = exact, front_end
+        self._exact, self._front_end, self._refines = exact, front_end, True
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
         self._refines_given, self._seed = refine_intrinsics, seed
-        self._refines = True
         self.index: Array = np.zeros(0, np.int64)
         """Source index of each keyframe."""
-        self._lenses = Lenses(fov_deg)
+        self._lenses = Lenses(lens)
         self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
         self._attempts, self._tried_join_at = Attempts(), 0
@@ -258,7 +257,7 @@ class GrowingModels:
         if len(new) and new[0] <= max(now, default=-1):
             # Between earlier ones: the result must not depend on which of those arrived before.
             self.index, self._places, now = self.index[:0], [], []
-            self.features, self.pairs, self._lenses = [], [], Lenses(self._lenses.fov_deg)
+            self.features, self.pairs, self._lenses = [], [], Lenses(self._lenses.given)
             self._smooth = SmoothedImages()
             self._attempts, self._tried_join_at = Attempts(), 0
             new = np.arange(len(keyframes.index))
@@ -572,7 +571,7 @@ class GrowingModels:
         wrong model that fits nearly as well, and that no later image joins. So others are tried if
         the matches contradict the model, from the second attempt on.
         """
-        known = keyframes.intrinsics is not None or bool(self._places or self._lenses.fov_deg)
+        known = keyframes.intrinsics is not None or bool(self._places or self._lenses.lens.fov_deg)
         found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
             place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
@@ -598,7 +597,9 @@ class GrowingModels:
 
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
         lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
-        if repair_beginning(place, pairs_until(self.pairs, row), lenses, mapped):
+        # Places share their cameras.
+        fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []
+        if repair_beginning(place, pairs_until(self.pairs, row), lenses, fisheyes, mapped):
             self._lenses.update(place.model)
 
     def _extend_back(self, place: PlaceModel, keyframes: Keyframes, row: int, turns: int) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import chain, islice
 from typing import Self
 
 import numpy as np
@@ -20,11 +20,12 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._agreement import PosedFeatures, agreement, posed_features
 from stages.pose._features import Features
+from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._lenses import has_zoomed
 from stages.pose._mapping import FOCAL_RATIOS, map_incrementally
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence, has_parallax
-from stages.pose._place_model import PlaceModel
+from stages.pose._place_model import ENOUGH, PlaceModel
 from stages.pose._turns import turns_on_the_spot
 from stages.pose._zoom import end_of_zoom
 
@@ -146,6 +147,7 @@ def repair_beginning(
     place: PlaceModel,
     pairs: list[Pair],
     lenses: Iterable[list[pycolmap.Camera]],
+    fisheyes: list[pycolmap.Camera],
     mapped: Callable[[list[Pair], range, list[pycolmap.Camera]], PlaceModel | None],
 ) -> bool:
     """Map a young place again if it disagrees with its images; return whether that has helped.
@@ -157,23 +159,33 @@ def repair_beginning(
         place: It is modified, and stays in its world.
         pairs: Verified matches.
         lenses: For each attempt, the cameras to begin with.
+        fisheyes: Cameras that are tried before them if it is bent, also after what seemed to be a
+            zoom; may be empty.
         mapped: Returns an adjusted model of some pairs and keyframes, with such cameras.
     """
-    rows = place.rows
-    if place.remapped + len(rows) > MOST_REMAPPED or has_zoomed(place.model):
+    rows, model = place.rows, place.model
+    attempts = 0 if has_zoomed(model) else (MOST_REMAPPED - place.remapped) // len(rows)
+    if len(rows) > MOST_REMAPPED or (len(rows) >= ENOUGH and not has_barrel_distortion(model)):
+        fisheyes = []
+    if not (attempts or fisheyes):
         return False
-    first = agreement(posed_features(place.model), pairs)
+    first = agreement(posed_features(model), pairs)
     if not first.doubtful:
         return False
     own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
-    for cameras in islice(lenses, (MOST_REMAPPED - place.remapped) // len(rows)):
-        place.remapped += len(rows)
+    for cameras in chain([fisheyes] if fisheyes and first.bent else [], islice(lenses, attempts)):
+        place.remapped += 0 if cameras is fisheyes else len(rows)
         other = mapped(own, range(rows[0], rows[-1] + 1), cameras)
         if other is None or not np.array_equal(other.rows, rows):
             continue
         second = agreement(posed_features(other.model), pairs)
-        # A model that is no longer bent is better, even if something that moves remains.
-        if replace(second, held_out_off=0 if first.bent else second.held_out_off).resolves(first):
+        if cameras is fisheyes:
+            better = second.straightens(first) and replaces_ordinary(other.model, model)
+        else:
+            # A model that is no longer bent is better, even if something that moves remains.
+            second = replace(second, held_out_off=0) if first.bent else second
+            better = second.resolves(first)
+        if better:
             other.move_to(invert(place.T_camera_world))
             vars(place).update(vars(other), remapped=place.remapped)
             return True

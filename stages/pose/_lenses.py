@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Iterator
+from copy import copy
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -11,8 +13,16 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._agreement import agreement, posed_features
-from stages.pose._cameras import FOCAL_GUESS, FOCAL_GUESSES, given_camera, unknown_camera
+from stages.pose._cameras import (
+    ANY_LENS,
+    FOCAL_GUESS,
+    FOCAL_GUESSES,
+    LensPrior,
+    given_camera,
+    unknown_camera,
+)
 from stages.pose._features import Features
+from stages.pose._fisheye import is_fisheye
 from stages.pose._focal_length import determines_focal_length, is_far_too_long, turns_farther
 from stages.pose._matching import Pair
 from stages.pose._zoom import camera_after, is_zooming
@@ -56,9 +66,10 @@ class Lenses:
     Within a shot, a focal length that one model has determined is the prior of later ones.
     """
 
-    def __init__(self, fov_deg: float | None = None) -> None:
-        """Start without cameras; for `fov_deg` see `unknown_camera`."""
-        self.fov_deg = fov_deg
+    def __init__(self, lens: LensPrior = ANY_LENS) -> None:
+        """Start without cameras."""
+        self.given = self.lens = lens
+        """What was given, and that with what was found since."""
         self._determined: set[int] = set()
         self._ids: dict[str, int] = {}
         self._estimates: dict[int, Array] = {}
@@ -81,7 +92,7 @@ class Lenses:
             if number in cameras:
                 continue
             if keyframes.intrinsics is None:
-                cameras[number] = unknown_camera(number, (width, height), guess, self.fov_deg)
+                cameras[number] = unknown_camera(number, (width, height), guess, self.lens)
                 cameras[number].has_prior_focal_length |= estimated and number in self._determined
                 before = [one for one in numbers if one in self._estimates]
                 known = before or sorted(one for one in self._estimates if one < number)
@@ -93,10 +104,18 @@ class Lenses:
                 cameras[number].params = self._estimates[known[-1]]
         return [cameras[number] for number in numbers]
 
+    def as_fisheyes(self, keyframes: Keyframes) -> list[pycolmap.Camera]:
+        """Return new cameras without a zoom that are fisheyes; none if the kind is known."""
+        if self.lens.fisheye is not None or keyframes.intrinsics is not None:
+            return []
+        other = copy(self)
+        other.lens, other._changes = replace(self.lens, fisheye=True), []
+        return other.of(keyframes, estimated=False)
+
     def alternatives(self, keyframes: Keyframes) -> Iterator[list[pycolmap.Camera]]:
         """Yield the cameras to map keyframes again with: as estimated, then as at first."""
         yield self.of(keyframes)
-        given = keyframes.intrinsics is not None or self.fov_deg is not None
+        given = keyframes.intrinsics is not None or self.lens.fov_deg is not None
         for guess in FOCAL_GUESSES[: 1 if given else None]:
             yield self.of(keyframes, guess, estimated=False)
 
@@ -166,6 +185,9 @@ class Lenses:
     def update(self, model: pycolmap.Reconstruction) -> None:
         """Take over the estimates of a model."""
         numbers = {model.image(i).camera_id for i in model.reg_image_ids()}
+        if not self.lens.fisheye and any(is_fisheye(model.cameras[one]) for one in numbers):
+            self.lens = replace(self.lens, fisheye=True)
+            self._estimates, self._determined, self._changes = {}, set(), []
         for number in numbers:
             self._estimates[number] = np.array(model.cameras[number].params)
         if numbers - self._determined and determines_focal_length(model):
@@ -181,6 +203,7 @@ class Lenses:
         """Return the cameras as plain data."""
         estimates = {str(number): params for number, params in self._estimates.items()}
         return {
+            "fisheye": self.lens.fisheye,
             "ids": dict(self._ids),
             "estimates": estimates,
             "known": sorted(self._determined),
@@ -189,6 +212,7 @@ class Lenses:
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot."""
+        self.lens = replace(self.lens, fisheye=state["fisheye"])
         self._ids, self._determined = dict(state["ids"]), set(state["known"])
         self._estimates = {int(number): params for number, params in state["estimates"].items()}
         self._changes = [tuple(change) for change in state["changes"]]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import product
 
 import numpy as np
 
@@ -10,6 +11,7 @@ from pipeline.contract import Array
 from pipeline.errors import later
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
+from stages.pose._fisheye import is_fisheye
 from stages.pose._focal_length import has_prior, keeps_focal_length
 from stages.pose._matching import Pair
 from stages.pose._near_points import near_points, near_points_of
@@ -138,16 +140,26 @@ def map_incrementally(
     With `keep_prior`, a prior focal length stays: whether the camera turns is not known yet.
     """
     options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
-    options.ba_refine_focal_length &= not (keep_prior and has_prior(database.read_all_cameras()))
+    cameras = database.read_all_cameras()
+    options.ba_refine_focal_length &= not (keep_prior and has_prior(cameras))
     options.ba_refine_extra_params &= refine_distortion
     options.mapper.init_min_tri_angle = init_min_tri_angle_deg
     options.mapper.init_min_num_inliers = init_min_num_inliers
+    # COLMAP finds no initial pair for a fisheye without a prior.
+    guessed = [one for one in cameras if is_fisheye(one) and not one.has_prior_focal_length]
+    for camera in guessed:
+        camera.has_prior_focal_length = True
+        database.update_camera(camera)
     models = pycolmap.ReconstructionManager()
     pipeline_run = pycolmap.IncrementalPipeline(options, database, models)
     stages = pycolmap.IncrementalPipelineCallback
     pipeline_run.add_callback(stages.NEXT_IMAGE_REG_CALLBACK, registered)
     pipeline_run.run()
-    return sorted((models.get(i) for i in range(models.size())), key=_size, reverse=True)
+    found = _largest_first(models)
+    for model, camera in product(found, guessed):
+        if model.exists_camera(camera.camera_id):
+            model.cameras[camera.camera_id].has_prior_focal_length = False
+    return found
 
 
 def _incremental_options(
@@ -346,12 +358,13 @@ def map_globally(
     adjustment.refine_extra_params = refine_intrinsics
     models = pycolmap.ReconstructionManager()
     pycolmap.GlobalPipeline(options, database, models).run()
-    return sorted((models.get(i) for i in range(models.size())), key=_size, reverse=True)
+    return _largest_first(models)
 
 
-def _size(model: pycolmap.Reconstruction) -> tuple[int, int]:
-    """Return the sort key of a model: registered images, then points."""
-    return model.num_reg_images(), model.num_points3D()
+def _largest_first(models: pycolmap.ReconstructionManager) -> list[pycolmap.Reconstruction]:
+    """Return models by their number of registered images, then of points."""
+    found = map(models.get, range(models.size()))
+    return sorted(found, key=lambda one: (one.num_reg_images(), one.num_points3D()), reverse=True)
 
 
 def triangulate(

@@ -26,13 +26,13 @@ from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._lenses import has_zoomed
 from stages.pose._loops import twins_warning
+from stages.pose._mapping_options import MappingOptions
 from stages.pose._model_arrays import ModelArrays
 from stages.pose._places import select, with_largest
 from stages.pose._slow_zoom import zooms_slowly
 from stages.pose._structure import (
     GOOD_SHARE,
     Attempt,
-    MappingOptions,
     MatchedKeyframes,
     Reconstruction,
     StructureFromMotion,
@@ -120,7 +120,7 @@ class Odometry(StructureFromMotion[C]):
             refine_intrinsics=self.config.refine_intrinsics,
             exact=self.config.growth < EXACT,
             seed=context.seed,
-            fov_deg=self.config.fov_deg,
+            lens=self.config.lens,
         )
 
     def process(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:

@@ -15,6 +15,7 @@ import numpy as np
 
 from pipeline.errors import later
 from stages.pose._adjustment import loss_scale_px, solve
+from stages.pose._fisheye import is_fisheye
 from stages.pose._model_arrays import ModelArrays, poses_of
 from stages.pose._window import LocalWindow
 
@@ -68,7 +69,9 @@ def _pixel_aspect(model: pycolmap.Reconstruction) -> float | None:
     free = copy(square)
     camera = free.cameras[free.image(min(free.reg_image_ids())).camera_id]
     focal, cx, cy, k = camera.params
-    camera.model, camera.params = pycolmap.CameraModelId.OPENCV, [focal, focal, cx, cy, k, 0, 0, 0]
+    kinds = pycolmap.CameraModelId
+    camera.model = kinds.OPENCV_FISHEYE if is_fisheye(camera) else kinds.OPENCV
+    camera.params = [focal, focal, cx, cy, k, 0, 0, 0]
     if loss <= BETTER * adjust(free, steps=ROUGH_STEPS, converged=ROUGH):
         return None
     least = adjust(free, steps=STEPS)

@@ -22,7 +22,7 @@ from stages.pose._principal_point import better_camera, has_turned
 
 pycolmap = later("pycolmap")
 
-__all__ = ["PlaceModel"]
+__all__ = ["ENOUGH", "PlaceModel"]
 
 BENT = 1.001
 """Factor on the loss from which a lens has distortion. Measured on a rendered arc, 9 to 27 images:

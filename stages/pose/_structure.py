@@ -23,9 +23,8 @@ from itertools import chain, islice
 from typing import ClassVar, TypeVar
 
 import numpy as np
-from pydantic import Field
 
-from pipeline.contract import Array, Context, Keyframes, Loss, Options, Views
+from pipeline.contract import Array, Context, Keyframes, Loss, Views
 from pipeline.contract.places import context_of_place
 from pipeline.errors import PartNotMade, later
 from stages.pose._adjustment import adjust
@@ -45,6 +44,7 @@ from stages.pose._failure_reasons import (
     why_nothing_to_map,
 )
 from stages.pose._features import Features
+from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._focal_length import focal_warning, is_far_too_long, unusual_lens_warning
 from stages.pose._focal_prior import prior_warning
 from stages.pose._front_end import FrontEnd
@@ -53,6 +53,7 @@ from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, tr
 from stages.pose._lenses import has_zoomed, zoom_warning
 from stages.pose._loops import twins_warning
 from stages.pose._mapping import fill_database, map_globally, map_incrementally
+from stages.pose._mapping_options import MappingOptions
 from stages.pose._matching import Pair, choose_pairs, verify
 from stages.pose._open_loops import close_open_loops
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
@@ -70,7 +71,6 @@ pycolmap = later("pycolmap")
 __all__ = [
     "GOOD_SHARE",
     "Attempt",
-    "MappingOptions",
     "MatchedKeyframes",
     "Reconstruction",
     "StructureFromMotion",
@@ -84,28 +84,6 @@ LEFT_SHARE = 0.5
 """Share of the points of the first model that another one must have to replace it."""
 FEW = 12
 """Up to this many keyframes, all pairs are tried in the first attempt."""
-
-
-class MappingOptions(Options):
-    """Matching and mapping options."""
-
-    overlap: int = Field(4, ge=1, le=50, description="neighbors each keyframe is matched to")
-    attempts: int = Field(3, ge=1, le=3, description="strategies tried before giving up")
-    init_angle_deg: float = Field(
-        6.0, gt=0, le=45, description="minimum triangulation angle of the initial pair, in degrees"
-    )
-    refine_intrinsics: bool = Field(
-        True,
-        description="refine intrinsics that came with the source where the images contradict "
-        "them; false: keep them",
-    )
-    fov_deg: float | None = Field(
-        None,
-        ge=10,
-        le=130,
-        description="field of view across the longer side of the picture, in degrees, for a camera "
-        "that moves without turning; refined if it turns; unused if the source has intrinsics",
-    )
 
 
 C = TypeVar("C", bound=MappingOptions)
@@ -387,6 +365,8 @@ class StructureFromMotion(ColmapStage[C]):
         """
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)
+        if verdict.doubtful and self.config.fisheye is None and has_barrel_distortion(model):
+            attempt, model, verdict = self._as_fisheye(attempt, keyframes, model, verdict)
         count, jumped = model.num_points3D(), verdict.jumps
         failed = verdict.doubtful or not count
         # A fast zoom is mapped more exactly in order than it is repaired afterwards.
@@ -425,6 +405,22 @@ class StructureFromMotion(ColmapStage[C]):
                 replace(attempt, models=[closed]), keyframes, refines=refines
             )
         return model, verdict, twins
+
+    def _as_fisheye(
+        self,
+        attempt: Attempt,
+        keyframes: Keyframes,
+        model: pycolmap.Reconstruction,
+        verdict: Agreement,
+    ) -> tuple[Attempt, pycolmap.Reconstruction, Agreement]:
+        """Map with a fisheye; return that if it fits clearly better, else what was given."""
+        angle = self.config.init_angle_deg
+        other = self._map(keyframes, attempt.matched, angle_deg=angle, inliers=60, fisheye=True)
+        if other.views >= GOOD_SHARE * attempt.views:
+            second, judged = self._adjusted(other, keyframes, refines=True)
+            if judged.straightens(verdict) and replaces_ordinary(second, model):
+                return other, second, judged
+        return attempt, model, verdict
 
     def _adjusted(
         self, attempt: Attempt, keyframes: Keyframes, *, refines: bool
@@ -467,7 +463,7 @@ class StructureFromMotion(ColmapStage[C]):
         else:
             return
         known = dict(attempt.models[0].cameras)
-        guessed = cameras_for(keyframes, fov_deg=self.config.fov_deg)
+        guessed = cameras_for(keyframes, lens=self.config.lens)
         cameras = [known.get(camera.camera_id, camera) for camera in guessed]
         models = map_globally(
             matched.features,
@@ -496,7 +492,7 @@ class StructureFromMotion(ColmapStage[C]):
             refine_intrinsics=True,
             exact=True,
             seed=self.context.seed,
-            fov_deg=self.config.fov_deg,
+            lens=self.config.lens,
         )
         models.add(keyframes, (features, pairs))
         if not (models.all and has_zoomed(models.all[0])):
@@ -579,6 +575,7 @@ class StructureFromMotion(ColmapStage[C]):
         angle_deg: float,
         inliers: int,
         each: bool = False,
+        fisheye: bool = False,
         refines: bool | None = None,
         guess: float = FOCAL_GUESS,
     ) -> Attempt:
@@ -588,8 +585,9 @@ class StructureFromMotion(ColmapStage[C]):
         if not matched.pairs or matched.evidence.no_parallax:
             return Attempt(matched=matched, models=[])
         count = len(keyframes.index)
-        fov_deg = None if each else self.config.fov_deg
-        cameras = cameras_for(keyframes, each=each, guess=guess, fov_deg=fov_deg)
+        lens = replace(self.config.lens, fisheye=fisheye or self.config.fisheye)
+        lens = replace(lens, fov_deg=None) if each else lens
+        cameras = cameras_for(keyframes, each=each, guess=guess, lens=lens)
         models = map_incrementally(
             fill_database(matched.features, cameras, matched.pairs),
             seed=self.context.seed,

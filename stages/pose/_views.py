@@ -9,6 +9,7 @@ import numpy as np
 from pipeline.contract import Array, Keyframes, Views
 from pipeline.errors import later
 from stages._geometry.transforms import invert, upright
+from stages.pose._fisheye import is_fisheye
 from stages.pose._model_arrays import ModelArrays, poses_of
 from stages.pose._undistortion import UndistortedKeyframes, pinhole
 
@@ -46,6 +47,7 @@ def views_from(
     arrays = arrays or ModelArrays.of(model)
     point, view, xy = _observations(arrays, images)
     measured = _measured(arrays, poses[:, :3, 3], point, view)
+    measured &= np.bincount(point, minlength=len(measured)) >= 2
     if not measured.all():
         kept = measured[point]
         point, view, xy = (one.compress(kept, axis=0) for one in (point, view, xy))
@@ -79,14 +81,17 @@ def _observations(arrays: ModelArrays, images: list[pycolmap.Image]) -> tuple[Ar
     point, view, _, xy = arrays.observations()
     number = np.array([image.camera_id for image in images])
     for camera in {image.camera_id: image.camera for image in images}.values():
-        if not camera.params[camera.extra_params_idxs()].any():
+        if not (is_fisheye(camera) or camera.params[camera.extra_params_idxs()].any()):
             continue
         rows = (number == camera.camera_id)[view]
         if rows.any():
             rays = np.asarray(camera.cam_from_img(xy[rows]))[:, :2]
             K = pinhole(camera)
             xy[rows] = rays * [K[0, 0], K[1, 1]] + K[:2, 2]
-    # Strong distortion has no inverse near the corners: drop those observations.
+            # Undistorted images lack the border of those of a wide lens.
+            outside = (xy < 0) | (xy > (camera.width, camera.height))
+            xy[rows & outside.any(axis=1)] = np.nan
+    # Strong distortion also has no inverse near the corners: drop those observations.
     known = np.isfinite(xy[:, 0] + xy[:, 1])
     xy = xy.astype(np.float32).compress(known, axis=0)
     return point[known].astype(np.int32), view[known].astype(np.int32), xy

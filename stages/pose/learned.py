@@ -23,7 +23,8 @@ from pipeline.weights import Checkpoint, Weights, own_file
 from stages._networks.checkpoints import LearnedOptions, check_device, device_of, resources_of
 from stages.pose import _known_weights as known_weights
 from stages.pose._front_end import FrontEnd
-from stages.pose._structure import MappingOptions, StructureFromMotion
+from stages.pose._mapping_options import MappingOptions
+from stages.pose._structure import StructureFromMotion
 
 __all__ = ["Config", "Model"]
 

@@ -3,12 +3,13 @@
 from dataclasses import replace
 
 import numpy as np
+import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Views, Warn
 from stages.pose import odometry
 from tests.stages.pose.test_loops import until
-from tests.stages.pose.test_pose import keyframes_of
-from tests.support.scenes import Segment, film
+from tests.stages.pose.test_pose import keyframes_of, pose
+from tests.support.scenes import Effects, Segment, film
 
 FPS = 4
 
@@ -46,3 +47,28 @@ def test_a_zoom_that_the_source_denies_is_reported_with_every_state_from_then_on
     ((warning,),) = {tuple(found) for found in after}
     assert "zooms" in warning.text
     assert not warning.lasting
+
+
+def slowly_zoomed() -> Keyframes:
+    truth = film([Segment("truck-right", 3.5, 0.9)], 0, width=320, height=180, fps=FPS)
+    focal_px = truth.path.focal_px * np.exp(0.005 * np.arange(len(truth)))
+    # With noise, the check against the images does not notice it.
+    noise = (Effects(noise=5),)
+    return keyframes_of(
+        replace(truth, path=replace(truth.path, focal_px=focal_px), effects=noise), 1
+    )
+
+
+def test_a_slow_zoom_is_reported_with_every_state_once_it_is_found() -> None:
+    states = followed(slowly_zoomed())
+    ((warning,),) = {tuple(found) for _, found in states[-3:]}
+    assert "zooms too slowly" in warning.text
+    assert not warning.lasting
+
+
+@pytest.mark.slow
+def test_a_slow_zoom_in_a_stretch_that_is_full_is_reported_for_good() -> None:
+    _, events = pose(replace(slowly_zoomed(), growing=True, full=True), odometry)
+    (warning,) = [one for one in events if isinstance(one, Warn) and "reliable" in one.text]
+    assert "zooms too slowly" in warning.text
+    assert warning.lasting

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Views, Warn
-from stages.pose import colmap, odometry
+from stages.pose import _focal_length, colmap, odometry
 from stages.pose._places import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of, pose
@@ -119,3 +119,35 @@ def test_a_focal_length_stays_known_when_the_turn_is_dropped(
     views = restored.process(select(shown, shown.index >= 15))
     assert focal_ratio(views, slider) == pytest.approx(known)
     assert not reported(events)
+
+
+@pytest.fixture(scope="module")
+def by_hand() -> Keyframes:
+    view = np.radians(FOV_DEG)
+    moves = [Segment("truck-right", 3.25)]
+    return keyframes_of(film(moves, 1, width=320, height=180, fps=4, field_of_view=view), 1)
+
+
+@pytest.mark.parametrize(("fov_deg", "too"), [(FOV_DEG, ""), (75, "deep"), (95, "shallow")])
+@pytest.mark.parametrize("when", ["running", pytest.param("file", marks=pytest.mark.slow)])
+def test_the_tremor_of_a_hand_shows_a_wrong_field_of_view(
+    by_hand: Keyframes, when: str, fov_deg: float, too: str
+) -> None:
+    if when == "file":
+        _, events = pose(by_hand, features=400, fov_deg=fov_deg)
+    else:
+        _, events = pose(replace(by_hand, growing=True), odometry, growth=1, fov_deg=fov_deg)
+    texts = [one.text for one in reported(events)]
+    assert len(texts) == bool(too)
+    assert all(f"of {fov_deg} degrees" in text and f"too {too}:" in text for text in texts)
+
+
+def test_an_estimate_that_few_lenses_have_is_reported(
+    by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running = replace(by_hand, growing=True)
+    assert not reported(pose(running, odometry, growth=1)[1])
+    monkeypatch.setattr(_focal_length, "USUAL_DEG", (FOV_DEG + 10, 125.0))
+    (warning,) = reported(pose(running, odometry, growth=1)[1])
+    assert "below 95 degrees" in warning.text
+    assert not reported(pose(running, odometry, growth=1, fov_deg=FOV_DEG)[1])

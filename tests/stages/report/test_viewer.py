@@ -160,17 +160,26 @@ def test_splats_look_as_trained(tab: Tab, page: Path) -> None:
         assert np.ptp(seen) > 100, "not blank"
 
 
+def slowdown() -> float:
+    """Return the time of a sum relative to the 5 ms of an idle AMD EPYC, at least 2."""
+    start = time.thread_time()
+    for _ in range(20):
+        sum(range(300_000))
+    return max(2.0, (time.thread_time() - start) / 20 / 0.005)
+
+
 @pytest.mark.slow
 @pytest.mark.browser
 def test_it_starts_at_once_and_moves_smoothly(chromium: Chromium, page: Path) -> None:
     """On two idle cores without a graphics card: the first picture in 3 s, then 10 a second.
 
-    Other work on the machine can double the processor time of both.
+    Other work on the machine can double the processor time of both; more is allowed only as far as
+    a fixed sum takes longer too.
     """
     began = chromium.processor_s()
     tab = chromium.open(page, WINDOW)
     tab.wait(LIVE)
-    assert chromium.processor_s() - began < 2 * 2 * 3
+    assert chromium.processor_s() - began < slowdown() * 2 * 3
     tab.run("document.querySelector('canvas').focus()")
     tab.hold("ArrowLeft")
     time.sleep(3)
@@ -180,7 +189,7 @@ def test_it_starts_at_once_and_moves_smoothly(chromium: Chromium, page: Path) ->
         "const next = () => performance.now() > end ? done(n)"
         " : (n++, requestAnimationFrame(next)); next(); })"
     )
-    assert (chromium.processor_s() - began) / frames < 2 * 2 * 0.1
+    assert (chromium.processor_s() - began) / frames < slowdown() * 2 * 0.1
     tab.release("ArrowLeft")
     tab.close()
 
