@@ -33,8 +33,8 @@ class MappingOptions(Options):
     fisheye: bool | None = Field(
         None,
         description="whether the lens bends straight lines like that of an action or surveillance "
-        "camera; none: tried if the images contradict an ordinary lens; unused if the source has "
-        "intrinsics",
+        "camera; if not set, tried where the images contradict an ordinary lens; unused if the "
+        "source has intrinsics",
     )
 
     @property

@@ -8,10 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.console import Console
 
 from pipeline.api import make_source
+from pipeline.api.finished_run import Run
 from pipeline.chain import ORDER
 from pipeline.cli.main import main
+from pipeline.cli.run import _summarize
 from pipeline.contract.stage import models, options_of
 
 Say = pytest.CaptureFixture[str]
@@ -179,3 +182,14 @@ def test_options_of_an_old_name_are_refused_with_the_new_one(
     done = here("options", name)
     assert done.returncode == 2
     assert said in done.stderr
+
+
+def test_a_step_is_named_as_left_out_only_if_none_of_its_stages_ran(
+    tmp_path: Path, capsys: Say
+) -> None:
+    states = [("pose", "not made"), ("depth", "skipped"), ("export", "made"), ("export", "skipped")]
+    stages = [{"step": step, "model": "m", "state": state, "losses": []} for step, state in states]
+    stages[0]["losses"] = [{"what": "camera poses", "why": "no parallax"}]
+    manifest = {"artifacts": [], "stages": stages, "exit_code": 4}
+    _summarize(Run(tmp_path, manifest, did_nothing=True), Console())
+    assert "1 part(s) could not be made; left out with them: depth\n" in capsys.readouterr().out
