@@ -10,6 +10,7 @@ import pytest
 from pipeline.contract import Event, Loss
 from stages.pose import _growing_models
 from stages.pose._doubts import Doubts
+from stages.pose._fisheye import is_fisheye
 from stages.pose._growing_models import GrowingModels
 from stages.pose._initialization import MOST_REMAPPED
 from stages.pose._model_arrays import ModelArrays
@@ -55,18 +56,21 @@ def test_a_rolling_shutter_is_no_zoom_and_is_not_mapped_again_for_ever(
     truth = film(moves, 1, width=320, height=180, fps=48 * FPS, jitter=3)
     shown, first_model = keyframes(np.array(rolled(truth, 48, 1))), _growing_models.first_model
     events: list[Event] = []
-    stage, sizes = opened(events), list[int]()
+    stage, sizes, fisheyes = opened(events), list[int](), list[int]()
     state(stage, until(shown, 6))
 
-    def counted(*args, **options):
-        place = first_model(*args, **options)
-        sizes.append(len(place.rows) if place else 0)
+    def counted(database, *args, **options):
+        place = first_model(database, *args, **options)
+        (fisheyes if is_fisheye(database.read_camera(1)) else sizes).append(
+            len(place.rows) if place else 0
+        )
         return place
 
     monkeypatch.setattr(_growing_models, "first_model", counted)
     assert len(np.unique(grown(stage, shown).intrinsics[:, 0, 0])) == 1
     assert any("not reliable" in text for text in warnings(events))
     assert 0 < sum(sizes) <= MOST_REMAPPED
+    assert 0 < len(fisheyes) <= 2
 
 
 @pytest.mark.slow
