@@ -176,10 +176,10 @@ def test_it_starts_at_once_and_moves_smoothly(chromium: Chromium, page: Path) ->
     Other work on the machine can double the processor time of both; more is allowed only as far as
     a fixed sum takes longer too.
     """
-    began = chromium.processor_s()
+    slowest, began = slowdown(), chromium.processor_s()
     tab = chromium.open(page, WINDOW)
     tab.wait(LIVE)
-    assert chromium.processor_s() - began < slowdown() * 2 * 3
+    assert chromium.processor_s() - began < (slowest := max(slowest, slowdown())) * 2 * 3
     tab.run("document.querySelector('canvas').focus()")
     tab.hold("ArrowLeft")
     time.sleep(3)
@@ -189,7 +189,7 @@ def test_it_starts_at_once_and_moves_smoothly(chromium: Chromium, page: Path) ->
         "const next = () => performance.now() > end ? done(n)"
         " : (n++, requestAnimationFrame(next)); next(); })"
     )
-    assert (chromium.processor_s() - began) / frames < slowdown() * 2 * 0.1
+    assert (chromium.processor_s() - began) / frames < max(slowest, slowdown()) * 2 * 0.1
     tab.release("ArrowLeft")
     tab.close()
 
