@@ -160,12 +160,13 @@ def test_splats_look_as_trained(tab: Tab, page: Path) -> None:
         assert np.ptp(seen) > 100, "not blank"
 
 
-def slowdown() -> float:
-    """Return the time of a sum relative to the 5 ms of an idle AMD EPYC, at least 2."""
-    start = time.thread_time()
-    for _ in range(20):
+def slowdown(seconds: float) -> float:
+    """Return the time of a sum over some seconds, relative to the 5 ms of an idle AMD EPYC."""
+    start, count = time.thread_time(), round(10 * seconds)
+    for _ in range(count):
         sum(range(300_000))
-    return max(2.0, (time.thread_time() - start) / 20 / 0.005)
+        time.sleep(0.1)
+    return (time.thread_time() - start) / count / 0.005
 
 
 @pytest.mark.slow
@@ -173,23 +174,23 @@ def slowdown() -> float:
 def test_it_starts_at_once_and_moves_smoothly(chromium: Chromium, page: Path) -> None:
     """On two idle cores without a graphics card: the first picture in 3 s, then 10 a second.
 
-    Other work on the machine can double the processor time of both; more is allowed only as far as
-    a fixed sum takes longer too.
+    Other work on the machine can double the processor time of both. Frames may take more only as
+    far as a fixed sum does, while the view moves.
     """
-    slowest, began = slowdown(), chromium.processor_s()
+    began = chromium.processor_s()
     tab = chromium.open(page, WINDOW)
     tab.wait(LIVE)
-    assert chromium.processor_s() - began < (slowest := max(slowest, slowdown())) * 2 * 3
+    assert chromium.processor_s() - began < 2 * 2 * 3
     tab.run("document.querySelector('canvas').focus()")
     tab.hold("ArrowLeft")
-    time.sleep(3)
+    slower = max(2, slowdown(3))
     began = chromium.processor_s()
     frames = tab.run(
         "new Promise((done) => { let n = 0; const end = performance.now() + 4000;"
         "const next = () => performance.now() > end ? done(n)"
         " : (n++, requestAnimationFrame(next)); next(); })"
     )
-    assert (chromium.processor_s() - began) / frames < max(slowest, slowdown()) * 2 * 0.1
+    assert (chromium.processor_s() - began) / frames < slower * 2 * 0.1
     tab.release("ArrowLeft")
     tab.close()
 
