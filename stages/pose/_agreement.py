@@ -234,23 +234,19 @@ class Agreement:
         )
 
 
-def posed_features(
-    model: Any, newest: int | None = None, arrays: ModelArrays | None = None
-) -> PosedFeatures:
+def posed_features(model: Any, arrays: ModelArrays | None = None) -> PosedFeatures:
     """Return a COLMAP reconstruction, whose image i + 1 is keyframe i, as plain data.
 
-    With `newest`, only so many of its last images are included. `arrays` are those of the model, if
-    they were read already.
+    `arrays` are those of the model if they were read already, or of some of its images.
     """
-    some = slice(None if newest is None else -newest, None)
-    images = [model.images[i] for i in sorted(model.reg_image_ids())[some]]
     arrays = arrays or ModelArrays.of(model)
+    images = [model.images[i] for i in arrays.image_id.tolist()]
     rays = [
         np.asarray(image.camera.cam_from_img(xy))[:, :2]
-        for image, xy in zip(images, arrays.xy[some], strict=True)
+        for image, xy in zip(images, arrays.xy, strict=True)
     ]
     return PosedFeatures(
-        keyframe=arrays.image_id[some] - 1,
+        keyframe=arrays.image_id - 1,
         T_camera_world=poses_of(images),
         focal_px=np.array([image.camera.mean_focal_length() for image in images]),
         side_px=max(max(image.camera.width, image.camera.height) for image in images),
@@ -258,7 +254,7 @@ def posed_features(
             [image.camera.focal_length_x / image.camera.focal_length_y for image in images]
         ),
         rays=rays,
-        point=arrays.point[some],
+        point=arrays.point,
         points=arrays.points,
     )
 

@@ -41,7 +41,7 @@ def stretch_warning(
     model: pycolmap.Reconstruction, arrays: ModelArrays, pairs: list[Pair], shown: Keyframes
 ) -> str:
     """Return the warning about the last state of a stretch; empty if it agrees with its images."""
-    verdict = agreement(posed_features(model, arrays=arrays), pairs)
+    verdict = agreement(posed_features(model, arrays), pairs)
     if verdict.doubtful:
         why = verdict.reason(shown.pts_ns)
     elif may_zoom(shown) and zooms_slowly(model, arrays):
@@ -85,12 +85,12 @@ class Doubts:
             self._suspect = (
                 self._suspect
                 or bool(self._text)
-                or agreement(posed_features(model, new + 1, arrays), pairs).doubtful
+                or agreement(posed_features(model, arrays.newest(new + 1)), pairs).doubtful
             )
         due = WHOLE_SHARE if self._suspect else UNSUSPECTED_SHARE
         if len(index) >= LEAST_IMAGES and np.mean(index > self._examined_whole) >= due:
             self._examined_whole, self._suspect = int(index[-1]), False
-            verdict = agreement(posed_features(model, arrays=arrays), pairs)
+            verdict = agreement(posed_features(model, arrays), pairs)
             if not verdict.doubtful:
                 self._text = ""
             elif not self._text:
@@ -123,7 +123,7 @@ class LensDoubts:
             self._zoom = ""
         if len(index) >= max(LENS_FIRST, old + min(old, LENS_AGAIN)):
             self._examined = index[-LENS_IMAGES:]
-            newest = arrays.of_images(arrays.image_id[-LENS_IMAGES:])
+            newest = arrays.newest(LENS_IMAGES)
             text = prior_warning(model, newest)
             self._prior = text and (self._prior or text)
             if may_zoom(shown) and zooms_slowly(model, newest):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import dataclass, replace
-from itertools import chain, islice
+from itertools import islice
 from typing import Self
 
 import numpy as np
@@ -18,7 +18,7 @@ import numpy as np
 from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert
-from stages.pose._agreement import PosedFeatures, agreement, posed_features
+from stages.pose._agreement import Agreement, PosedFeatures, agreement, posed_features
 from stages.pose._features import Features
 from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._lenses import has_zoomed
@@ -173,21 +173,31 @@ def repair_beginning(
     if not first.doubtful:
         return False
     own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
-    for cameras in chain([fisheyes] if fisheyes and first.bent else [], islice(lenses, attempts)):
-        place.remapped += 0 if cameras is fisheyes else len(rows)
+
+    def replaced(
+        cameras: list[pycolmap.Camera], is_better: Callable[[PlaceModel, Agreement], bool]
+    ) -> bool:
         other = mapped(own, range(rows[0], rows[-1] + 1), cameras)
         if other is None or not np.array_equal(other.rows, rows):
-            continue
-        second = agreement(posed_features(other.model), pairs)
-        if cameras is fisheyes:
-            better = second.straightens(first) and replaces_ordinary(other.model, model)
-        else:
-            # A model that is no longer bent is better, even if something that moves remains.
-            second = replace(second, held_out_off=0) if first.bent else second
-            better = second.resolves(first)
-        if better:
-            other.move_to(invert(place.T_camera_world))
-            vars(place).update(vars(other), remapped=place.remapped)
+            return False
+        if not is_better(other, agreement(posed_features(other.model), pairs)):
+            return False
+        other.move_to(invert(place.T_camera_world))
+        vars(place).update(vars(other), remapped=place.remapped)
+        return True
+
+    def straightens(other: PlaceModel, second: Agreement) -> bool:
+        return second.straightens(first) and replaces_ordinary(other.model, model)
+
+    def resolves(_: PlaceModel, second: Agreement) -> bool:
+        # A model that is no longer bent is better, even if something that moves remains.
+        return (replace(second, held_out_off=0) if first.bent else second).resolves(first)
+
+    if fisheyes and first.bent and replaced(fisheyes, straightens):
+        return True
+    for cameras in islice(lenses, attempts):
+        place.remapped += len(rows)
+        if replaced(cameras, resolves):
             return True
     return False
 

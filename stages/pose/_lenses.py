@@ -25,6 +25,7 @@ from stages.pose._features import Features
 from stages.pose._fisheye import is_fisheye
 from stages.pose._focal_length import determines_focal_length, is_far_too_long, turns_farther
 from stages.pose._matching import Pair
+from stages.pose._model_arrays import ModelArrays
 from stages.pose._zoom import camera_after, is_zooming
 
 pycolmap = later("pycolmap")
@@ -220,6 +221,7 @@ class Lenses:
 
 def _is_sound(model: pycolmap.Reconstruction, pairs: list[Pair]) -> bool:
     """Return whether a zoom may begin in a model; it would hide the errors of a wrong one."""
-    return not (
-        is_far_too_long(model) or agreement(posed_features(model, EXAMINED), pairs).doubtful
-    )
+    if is_far_too_long(model):
+        return False
+    newest = ModelArrays.of(model).newest(EXAMINED)
+    return not agreement(posed_features(model, newest), pairs).doubtful

@@ -93,6 +93,10 @@ class ModelArrays:
         xy, point = ([some[view] for view in views] for some in (self.xy, self.point))
         return replace(self, image_id=image_ids, xy=xy, point=point)
 
+    def newest(self, count: int) -> Self:
+        """Return the last images, with all points."""
+        return self.of_images(self.image_id[-count:])
+
     def observations(self) -> tuple[Array, Array, Array, Array]:
         """Return every observation, image by image.
 

@@ -17,6 +17,7 @@ from pipeline.errors import later
 from stages.pose._adjustment import loss_scale_px, solve
 from stages.pose._fisheye import is_fisheye
 from stages.pose._model_arrays import ModelArrays, poses_of
+from stages.pose._submodels import submodel, tracked_points
 from stages.pose._window import LocalWindow
 
 pycolmap = later("pycolmap")
@@ -25,8 +26,8 @@ __all__ = ["aspect_warning"]
 
 LEAST_IMAGES, MOST_IMAGES = 10, 24
 """Range of the number of images that are examined."""
-POINTS, LEAST_TRACK = 200, 3
-"""Number of points that are examined, and the observations that each needs."""
+POINTS = 200
+"""Number of points that are examined."""
 STEPS, ROUGH_STEPS, ROUGH = 80, 15, 1e-3
 """Maximum number of iterations; and that of a first comparison, with its convergence limit."""
 SQUARE = 1.1
@@ -102,14 +103,8 @@ def _sample(model: pycolmap.Reconstruction) -> pycolmap.Reconstruction | None:
     turned = np.convolve(
         np.linalg.norm(steps, axis=(1, 2)), np.ones(min(len(ids), MOST_IMAGES) - 1), "valid"
     )
-    sample = copy(model)
-    for other in np.setdiff1d(model.reg_image_ids(), ids[turned.argmax() :][:MOST_IMAGES]).tolist():
-        sample.deregister_frame(other)
-    arrays = ModelArrays.of(sample)
-    tracked = arrays.point_id[np.bincount(arrays.observations()[0]) >= LEAST_TRACK]
+    arrays = ModelArrays.of(model).of_images(ids[turned.argmax() :][:MOST_IMAGES])
+    tracked = tracked_points(arrays)
     if len(tracked) < POINTS:
         return None
-    for point_id in np.setdiff1d(arrays.point_id, tracked[:: len(tracked) // POINTS]).tolist():
-        sample.delete_point3D(point_id)
-    sample.update_point_3d_errors()
-    return sample
+    return submodel(model, arrays, tracked[:: len(tracked) // POINTS])

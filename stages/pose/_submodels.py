@@ -16,17 +16,21 @@ from stages.pose._model_arrays import ModelArrays
 
 pycolmap = later("pycolmap")
 
-__all__ = ["sample_points", "submodel"]
+__all__ = ["sample_points", "submodel", "tracked_points"]
 
 LEAST_TRACK = 3
 """Number of observations that a point needs to say anything about the cameras."""
 
 
+def tracked_points(arrays: ModelArrays) -> Array:
+    """Return the rows of the points that have `LEAST_TRACK` observations."""
+    return np.flatnonzero(np.bincount(arrays.observations()[0]) >= LEAST_TRACK)
+
+
 def sample_points(arrays: ModelArrays, wanted: int, least: int) -> Array | None:
     """Return rows of points with about `wanted` observations; None if all have below `least`."""
-    lengths = np.bincount(arrays.observations()[0])
-    points = np.flatnonzero(lengths >= LEAST_TRACK)
-    count = lengths[points].sum()
+    points = tracked_points(arrays)
+    count = np.isin(np.concatenate(arrays.point), points).sum()
     return points[:: max(count // wanted, 1)] if count >= least else None
 
 
