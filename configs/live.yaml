@@ -9,7 +9,13 @@ action: {model: motion, lag_s: 0.4}
 # What never leaves, such as a fan, would never be reported, and its boxes would fill the memory.
 track: {longest_s: 300}
 embed: {model: appearance, fps: 1}
-keyframe: {model: parallax, max_keyframes: 160, max_memory_mb: 300, spacing_s: 0.25, drop_oldest: true}
+keyframe:
+  model: parallax
+  max_keyframes: 160
+  max_memory_mb: 300
+  spacing_s: 0.25
+  interval_s: 1.25
+  drop_oldest: true
 pose: {model: odometry, growth: 1, refine: true}
 splat: {model: cpu, steps: 600, seconds: 60}
 export:

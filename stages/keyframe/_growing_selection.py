@@ -7,6 +7,7 @@ frames that look like an earlier one are left out.
 from __future__ import annotations
 
 from itertools import pairwise
+from math import inf
 from typing import Any
 
 from stages.keyframe._appearance import Appearance, is_familiar
@@ -29,6 +30,9 @@ FEW = 8
 AT_ONCE = 0.8
 """Share of the step that is enough for the very next frame: the one after it may have too little in
 common, as with photographs. A frame that could not be tracked counts as that far at least."""
+OVERDUE, SOONER = 0.15, 0.25
+"""Share of the step that is enough once a keyframe is overdue, and share of the interval after
+which each of the first `FEW` is."""
 SLOW_S, MOST_SPARSE = 1.5, 1.35
 """Time for a state of the place above which its keyframes are farther apart, and the largest
 factor: with a third more everywhere, the final F-score of an arc is .84 instead of .87."""
@@ -37,7 +41,15 @@ factor: with a third more everywhere, the final F-score of an arc is .84 instead
 class GrowingSelection:
     """The keyframes so far, chosen at a fixed distance from each other."""
 
-    def __init__(self, *, step: float, spacing_s: float, first: int, drops: bool = False) -> None:
+    def __init__(
+        self,
+        *,
+        step: float,
+        spacing_s: float,
+        first: int,
+        drops: bool = False,
+        interval_s: float | None = None,
+    ) -> None:
         """Start without keyframes.
 
         Args:
@@ -45,9 +57,11 @@ class GrowingSelection:
             spacing_s: Time between keyframes up to which they must be twice as far apart.
             first: Up to this many keyframes, the frames between them are still needed.
             drops: Whether room is made among the older keyframes only, so that the step stays.
+            interval_s: Time after which the newest frame is taken, if it has moved at all.
         """
         self._step, self._first, self._drops = step, first, drops
         self._spacing_ns = round(1e9 * spacing_s)
+        self._interval_ns = inf if interval_s is None else 1e9 * interval_s
         self.frames: list[CandidateFrame] = []
         self.thinned = False
         """Whether there were too many, so that some were left out."""
@@ -65,7 +79,7 @@ class GrowingSelection:
         """Whether there are other keyframes than those passed on last."""
 
     def take(
-        self, frames: list[CandidateFrame], most: int, delay_s: float = 0.0
+        self, frames: list[CandidateFrame], most: int, delay_s: float = 0.0, now_ns: int = 0
     ) -> list[CandidateFrame]:
         """Choose keyframes among new frames; return the frames that are still needed.
 
@@ -73,6 +87,7 @@ class GrowingSelection:
             frames: Frames in order; those before the last call's may be missing.
             most: Largest number of keyframes.
             delay_s: How long a state of the place takes while the next one waits.
+            now_ns: Time that the stream has reached.
         """
         sparser = min(max(delay_s / SLOW_S, 1.0), MOST_SPARSE)
         last, was_full = self._last, self.full
@@ -80,7 +95,11 @@ class GrowingSelection:
             steps = AT_ONCE if before is last else sparser
             if last is not None and (
                 frame.index <= last.index
-                or (frame.shot == last.shot and not self._far_enough(frame, last, steps))
+                or not (
+                    frame.shot != last.shot
+                    or self._far_enough(frame, last, steps)
+                    or (frame is frames[-1] and self._overdue(frame, last, now_ns))
+                )
             ):
                 continue
             last = frame
@@ -93,10 +112,8 @@ class GrowingSelection:
             self.frames.append(frame)
             self._views.append(view)
             self._changed = True
-            if len(self.frames) >= most and self._drops:
-                self.full = self.full or not self._thin_older()
-            elif len(self.frames) > most:
-                self._thin()
+            if len(self.frames) >= most + (not self._drops):
+                self._make_room()
         self._last = last
         if last is None or len(self.frames) < self._first:
             return frames
@@ -142,6 +159,11 @@ class GrowingSelection:
             steps = 0.5
         return frame.way - last.way >= 0.999 * steps * self._step
 
+    def _overdue(self, frame: CandidateFrame, last: CandidateFrame, now_ns: int) -> bool:
+        """Return whether a slow camera, or one that has stopped, should not wait for a step."""
+        interval_ns = self._interval_ns * (SOONER if len(self.frames) < FEW else 1)
+        return now_ns - last.pts_ns >= interval_ns and frame.way - last.way >= OVERDUE * self._step
+
     def _adds_something(self, view: Appearance) -> bool:
         """Return whether a view is new, or among the first familiar ones, which close a loop."""
         if is_familiar(view, self._views):
@@ -151,6 +173,17 @@ class GrowingSelection:
         if self._new >= CLOSING:
             self._closing = CLOSING
         return True
+
+    def _make_room(self) -> None:
+        """Leave out keyframes, first those that were only taken because they were overdue."""
+        if self.full or (self._interval_ns < inf and self._thin_older(AT_ONCE)):
+            return
+        if not self._drops:
+            self._thin()
+        elif self._thin_older(2):
+            self.thinned = True
+        else:
+            self.full = True
 
     def _thin(self) -> None:
         """Double the distance between keyframes; the newest stays."""
@@ -163,17 +196,16 @@ class GrowingSelection:
         self._keep([*older, newest])
         self.thinned = True
 
-    def _thin_older(self) -> bool:
-        """Leave the older keyframes two steps apart; return False if that would free too few.
+    def _thin_older(self, steps: float) -> bool:
+        """Leave the older keyframes `steps` apart; return False if that would free too few.
 
         Measured on a walk through four rooms: the cloud has an F-score of .81 with keyframes two
         steps apart, and of .61 with four.
         """
-        left = thinned(self.frames[:-TRACKED], 2 * self._step) + self.frames[-TRACKED:]
+        left = thinned(self.frames[:-TRACKED], steps * self._step) + self.frames[-TRACKED:]
         if len(left) > MOST_LEFT * len(self.frames):
             return False
         self._keep(left)
-        self.thinned = True
         return True
 
     def _drop_older(self) -> None:

@@ -75,6 +75,13 @@ class Config(Options):
         description="while a place grows, keyframes that follow each other faster are twice as far "
         "apart: each takes time",
     )
+    interval_s: float | None = Field(
+        None,
+        gt=0,
+        le=3600,
+        description="while a place grows, a camera that moves slowly gives a keyframe after this "
+        "time already, so that what it sees is soon in the cloud",
+    )
     min_tracked: float = Field(
         0.65, ge=0, le=1, description="a keyframe is due when fewer points than this are followed"
     )
@@ -106,7 +113,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 6
+    version = 7
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -126,6 +133,7 @@ class Model(Stage[Config]):
         self._growing = GrowingSelection(
             step=SPARSER * self.config.step * (1 - FINE / 2),
             spacing_s=self.config.spacing_s,
+            interval_s=self.config.interval_s,
             first=self.config.min_keyframes,
             drops=self.config.max_keyframes is None if drops is None else drops,
         )
@@ -162,7 +170,7 @@ class Model(Stage[Config]):
         if not self.context.grows:
             return None
         limit, delay_s = self._limit(self._keyframes[0]), self.context.delay_s()
-        self._take_growing(limit, delay_s)
+        self._take_growing(limit, delay_s, int(frames.pts_ns[-1]))
         at_s = float(frames.pts_ns[-1]) / 1e9
         if at_s >= PATIENCE_S and not self._warned:
             self._warned = True
@@ -190,11 +198,11 @@ class Model(Stage[Config]):
         self.measure("keyframes_count", len(kept))
         return self._assembler.keyframes(kept)
 
-    def _take_growing(self, limit: int, delay_s: float = 0.0) -> None:
+    def _take_growing(self, limit: int, delay_s: float = 0.0, now_ns: int = 0) -> None:
         """Choose among the new frames; warn when there are too many for the first time."""
         growing = self._growing
         thinned_before, dropped_before = growing.thinned, growing.dropped
-        self._keyframes = growing.take(self._keyframes, limit, delay_s)
+        self._keyframes = growing.take(self._keyframes, limit, delay_s, now_ns)
         if growing.thinned and not thinned_before:
             self.warn(
                 "there are more keyframes than keyframe.max_keyframes or max_memory_mb allows: "

@@ -77,14 +77,13 @@ def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
     return has_prior(_cameras(model)) and not determines_focal_length(model)
 
 
-def has_diverged(before: pycolmap.Reconstruction, after: pycolmap.Reconstruction) -> bool:
+def has_diverged(start: float, after: pycolmap.Reconstruction) -> bool:
     """Return whether an adjustment led away from likely focal lengths without evidence.
 
-    Measured on a slider: in two of four starts it fell to 2 % of the true one, and no further image
-    got a pose.
+    `start` is the `focal_share` that it began with. Measured on a slider: in two of four starts it
+    fell to 2 % of the true one, and no further image got a pose.
     """
-    start, end = focal_share(before), focal_share(after)
-    likely = min(LIKELY_FOCAL[0], start) <= end <= max(LIKELY_FOCAL[1], start)
+    likely = min(LIKELY_FOCAL[0], start) <= focal_share(after) <= max(LIKELY_FOCAL[1], start)
     return not likely and _is_unknown(after)
 
 

@@ -25,11 +25,11 @@ from stages.pose._features import Features
 from stages.pose._front_end import FrontEnd, SiftFrontEnd, is_large
 from stages.pose._initialization import (
     FIRST,
-    INITIAL_INLIERS,
     NEWEST,
     Attempts,
     InitialModel,
     first_model,
+    has_enough_points,
     only_turns,
     pairs_to_begin,
     repair_beginning,
@@ -578,7 +578,7 @@ class GrowingModels:
             if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
-            if place and place.model.num_points3D() >= INITIAL_INLIERS:
+            if place and has_enough_points(place.model):
                 found.append(InitialModel.of(place, pairs, known_lens=known))
                 if found[-1].convincing:
                     return place

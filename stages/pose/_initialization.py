@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from typing import Self
 
@@ -21,8 +22,9 @@ from stages._geometry.transforms import invert
 from stages.pose._agreement import Agreement, PosedFeatures, agreement, posed_features
 from stages.pose._features import Features
 from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
+from stages.pose._focal_length import has_diverged
 from stages.pose._lenses import has_zoomed
-from stages.pose._mapping import FOCAL_RATIOS, map_incrementally
+from stages.pose._mapping import FOCAL_RATIOS, MIN_ANGLE_DEG, map_incrementally
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence, has_parallax
 from stages.pose._place_model import ENOUGH, PlaceModel
@@ -38,6 +40,7 @@ __all__ = [
     "Attempts",
     "InitialModel",
     "first_model",
+    "has_enough_points",
     "only_turns",
     "pairs_to_begin",
     "repair_beginning",
@@ -130,16 +133,25 @@ class Attempts:
 def first_model(
     database: pycolmap.Database, angle_deg: float, seed: int, *, refine_intrinsics: bool
 ) -> PlaceModel | None:
-    """Return the largest model whose initial pair has at least this angle, if there is one."""
-    models = map_incrementally(
+    """Return the largest model whose initial pair has at least this angle, if there is one.
+
+    Where the focal length diverges, it keeps its first value. Measured on a slow sideways walk:
+    3 times too long, and with every later attempt more.
+    """
+    camera = database.read_all_cameras()[-1]
+    start = camera.mean_focal_length() / max(camera.width, camera.height)
+    mapped = partial(
+        map_incrementally,
         database,
         seed=seed,
-        refine_intrinsics=refine_intrinsics,
         init_min_tri_angle_deg=angle_deg,
         init_min_num_inliers=INITIAL_INLIERS,
         registered=lambda: None,
         refine_distortion=False,
     )
+    models = mapped(refine_intrinsics=refine_intrinsics)
+    if models and refine_intrinsics and has_diverged(start, models[0]):
+        models = mapped(refine_intrinsics=False)
     return PlaceModel(models[0], models[0].num_reg_images()) if models else None
 
 
@@ -244,11 +256,18 @@ def only_turns(model: pycolmap.Reconstruction) -> bool:
 
     The mapper's own test is before the adjustment, when a turn may still look like a translation.
     """
-    if not turns_on_the_spot(model, max(model.reg_image_ids())):
-        return False
+    turns = turns_on_the_spot(model, max(model.reg_image_ids()))
+    return turns and not has_enough_points(model, LEAST_ANGLE_DEG)
+
+
+def has_enough_points(model: pycolmap.Reconstruction, angle_deg: float = MIN_ANGLE_DEG) -> bool:
+    """Return whether a first model has enough points with this triangulation angle.
+
+    The next keyframe removes the others. Measured on a hand-held pan: 7 of 152 were left.
+    """
     wide = copy(model)
-    pycolmap.ObservationManager(wide).filter_all_points3D(np.inf, LEAST_ANGLE_DEG)
-    return wide.num_points3D() < INITIAL_INLIERS
+    pycolmap.ObservationManager(wide).filter_all_points3D(np.inf, angle_deg)
+    return wide.num_points3D() >= INITIAL_INLIERS
 
 
 def _initial_pairs(pairs: list[Pair], start: int, row: int) -> list[Pair]:

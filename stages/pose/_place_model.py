@@ -14,7 +14,7 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._adjustment import LOSS_SCALE_PX, ROUGHLY_CONVERGED, STEADY, loss_scale_px, solve
 from stages.pose._background_adjustment import BackgroundAdjustment
-from stages.pose._focal_length import determines_focal_length, has_diverged
+from stages.pose._focal_length import determines_focal_length, focal_share, has_diverged
 from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
@@ -155,7 +155,7 @@ class PlaceModel:
             self.judged_at = count
             if better and (_exceeds(other, EVER_BENT) if count >= ENOUGH else _credible(other)):
                 solved(other, converged, bent=True)
-                if _possible(other) and not has_diverged(self.model, other):
+                if _possible(other) and not has_diverged(focal_share(self.model), other):
                     self.model, self.bent = other, True
         self.loss_scale_px = loss_scale_px(self.model)
 
@@ -200,7 +200,7 @@ class PlaceModel:
         if self.bent and (unconfirmed or not _possible(self.model)):
             self._clear_distortion()
             loss = adjust(True)
-        if before is not None and has_diverged(before, self.model):
+        if before is not None and has_diverged(focal_share(before), self.model):
             if not self.bent:
                 _clear_distortion(before)
             self.model = before

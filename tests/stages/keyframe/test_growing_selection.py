@@ -1,5 +1,7 @@
 """Which keyframes are passed on while the stream runs."""
 
+from typing import Any
+
 import cv2
 import numpy as np
 import pytest
@@ -55,6 +57,38 @@ def test_a_fast_camera_has_keyframes_that_are_farther_apart() -> None:
         index = np.array([frame.index for frame in selection.frames])
         assert np.diff(index)[:7].tolist() == [1] * 7, "a place begins with these"
         assert set(np.diff(index)[7:].tolist()) == {apart}
+
+
+def followed(ways: np.ndarray, most: int = 100, **options: Any) -> GrowingSelection:
+    """Return the keyframes of a walk whose frames arrive one by one, ten a second."""
+    selection, frames = GrowingSelection(step=STEP, spacing_s=0, first=4, **options), walk(ways)
+    for n, frame in enumerate(frames):
+        selection.take(frames[: n + 1], most, now_ns=frame.pts_ns)
+    return selection
+
+
+@pytest.mark.parametrize(("interval_s", "first", "later"), [(None, 8, 16), (1.2, 3, 12)])
+def test_a_slow_camera_does_not_wait_for_a_step(
+    interval_s: float | None, first: int, later: int
+) -> None:
+    selection = followed(np.arange(150) * STEP / 16, interval_s=interval_s)
+    apart = np.diff([frame.index for frame in selection.frames]).tolist()
+    assert (set(apart[:7]), set(apart[7:])) == ({first}, {later})
+
+
+def test_a_camera_that_stops_gives_one_more_keyframe() -> None:
+    ways = np.minimum(np.arange(100), 16) * STEP / 2
+    stopped, plain = followed(ways, interval_s=1), followed(ways)
+    assert stopped.frames[-1].way == pytest.approx(ways[-1])
+    assert len(stopped.frames) == len(plain.frames) + 1
+
+
+@pytest.mark.parametrize("drops", [False, True])
+def test_a_slow_camera_has_room_for_as_long_a_way(drops: bool) -> None:
+    selection = followed(np.arange(240) * STEP / 10, 40, interval_s=0.3, drops=drops)
+    assert not selection.thinned
+    assert np.diff([frame.way for frame in selection.frames]).max() < 1.1 * STEP
+    assert np.diff([frame.index for frame in selection.frames])[-1] == 3
 
 
 def test_keyframes_are_farther_apart_while_the_place_lags_behind() -> None:

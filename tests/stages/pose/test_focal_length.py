@@ -1,7 +1,9 @@
 """A camera that does not turn: its focal length is reported as unknown, or kept if it is given."""
 
 from dataclasses import replace
+from pathlib import Path
 
+import av
 import numpy as np
 import pytest
 
@@ -9,8 +11,8 @@ from pipeline.contract import Context, Event, Keyframes, Views, Warn
 from stages.pose import _focal_length, colmap, odometry
 from stages.pose._places import select
 from tests.stages.pose.test_loops import until
-from tests.stages.pose.test_pose import keyframes_of, pose
-from tests.support.scenes import Segment, Truth, film
+from tests.stages.pose.test_pose import keyframes, keyframes_of, pose
+from tests.support.scenes import Segment, Truth, encode, film
 
 FOV_DEG, STRAIGHT = 85.0, 10
 MODELS = pytest.mark.parametrize(
@@ -85,6 +87,19 @@ def test_the_tremor_of_a_hand_corrects_the_intrinsics_of_the_source_at_the_end()
     by_hand = film([Segment("truck-right", 3)], 1, width=320, height=180, fps=4, jitter=4)
     views, _ = pose(with_intrinsics(keyframes_of(by_hand, 1), by_hand, 1.2), odometry, growth=1)
     assert focal_ratio(views, by_hand) == pytest.approx(1, abs=0.05)
+
+
+def test_a_place_does_not_begin_with_a_focal_length_that_has_diverged(tmp_path: Path) -> None:
+    """Compression hides the tremor; the mapper alone ends at 5 times the true focal length."""
+    ratios, moves = [], [Segment("truck-right", 2, 0.3)]
+    for seed, jitter, crf in ((5, 0.5, 32), (6, 0.2, 26)):
+        slow = film(moves, seed, width=320, height=180, fps=4, jitter=jitter)
+        encode(tmp_path / "slow.mp4", slow.images, crf=crf, bframes=0)
+        with av.open(str(tmp_path / "slow.mp4")) as video:
+            images = np.stack([one.to_ndarray(format="rgb24") for one in video.decode(video=0)])
+        views, _ = pose(replace(keyframes(images), growing=True), odometry, growth=1)
+        ratios += [focal_ratio(views, slow)] if views else []
+    assert max(ratios) < 2
 
 
 def test_a_running_camera_is_followed_until_a_turn_ends_the_warning(

@@ -5,6 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from pipeline.config import load
 from pipeline.contract import Context, Keyframes, Source, Views
 from pipeline.contract.stage import find, options_of
 from pipeline.errors import PartNotMade
@@ -91,3 +92,23 @@ def test_a_film_of_two_rooms(data: Path):
     off = s * first.T_world_camera[:, :3, 3] @ R.T + t - true
     path = np.linalg.norm(np.diff(true, axis=0), axis=1).sum()
     assert np.sqrt(np.mean(np.sum(off**2, axis=1))) < 0.01 * path
+
+
+@pytest.mark.slow
+def test_a_slow_pan_by_hand_becomes_a_place_that_keeps_its_points(data: Path):
+    path = data / "action-sam2/bedroom.mp4"
+    stages = {}
+    for one in load(preset="live", overrides=["keyframe.interval_s=null"], uri=str(path)).choices:
+        if one.step in ("decode", "sample", "flow", "segment", "keyframe", "pose"):
+            stages[one.step] = find(one.step, one.model)(one.options)
+            stages[one.step].open(Context(threads=1, grows=True))
+    reader = stages["decode"].process(Source(uri=str(path), shown=path.name, name="clip"))
+    grown = []
+    for frames in stages["sample"].process(reader):
+        motion = stages["flow"].process(frames)
+        some = stages["keyframe"].process(frames, motion, stages["segment"].process(frames, motion))
+        if some is not None and (views := stages["pose"].process(some)) is not None:
+            grown.append(views)
+    reader.close()
+    assert min(len(views.points) for views in grown) >= 60
+    assert len(grown[-1].index) == grown[-1].candidates

@@ -86,6 +86,12 @@ def covered(width: int = 640) -> Staged:
     return staged(shot, cloth, np.where(lies[:, None, None], on_lens, AWAY))
 
 
+def slow(width: int = 640) -> Staged:
+    """Move sideways at 9 cm a second, as a robot does, and stop for a while on the way."""
+    moves = [Segment("truck-left", 9.0, 0.15), Segment("static", 3.0)]
+    return staged(film([*moves, Segment("truck-left", 8.0, 0.15)], 9, **_size(width)))
+
+
 FILMS: dict[str, Callable[[int], Staged]] = {
     "arc": arc,
     "loop": loop,
@@ -95,6 +101,7 @@ FILMS: dict[str, Callable[[int], Staged]] = {
     "look-around": look_around,
     "person": person,
     "covered": covered,
+    "slow": slow,
 }
 """Films by name; each takes the width of the pictures."""
 
