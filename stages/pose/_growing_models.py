@@ -8,7 +8,7 @@ place than in a small one. The result depends on the keyframes, not on how many 
 
 from __future__ import annotations
 
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import astuple, replace
 from functools import partial
 from typing import Any, Self
@@ -25,6 +25,7 @@ from stages.pose._features import Features
 from stages.pose._front_end import FrontEnd, SiftFrontEnd, is_large
 from stages.pose._initialization import (
     FIRST,
+    INITIAL_INLIERS,
     NEWEST,
     Attempts,
     InitialModel,
@@ -48,14 +49,7 @@ from stages.pose._loops import (
     too_short,
 )
 from stages.pose._mapping import GROWN, Mapper, fill_cache, fill_database, triangulate
-from stages.pose._matching import (
-    Pair,
-    pack_matches,
-    pairs_with_earlier,
-    renumbered,
-    unpack_matches,
-    verify,
-)
+from stages.pose._matching import Pair, match_new, pack_matches, renumbered, unpack_matches
 from stages.pose._merging import matches_between, merged_poses
 from stages.pose._pair_selection import RETRIED, pairs_around, pairs_until, partners
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
@@ -183,7 +177,10 @@ class GrowingModels:
         if matched is not None:
             self.features, self.pairs = list(matched[0]), list(matched[1])
         elif len(new):
-            self._match(keyframes, new)
+            front_end = self._front_end or SiftFrontEnd(fast=True)
+            self.pairs += match_new(
+                front_end, keyframes, self.features, new, most=self._most, overlap=self._overlap
+            )
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
             if known and len(self._places) > 1:
@@ -294,17 +291,6 @@ class GrowingModels:
         """Return the model that the matches and these poses determine."""
         database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
         return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
-
-    def _match(self, keyframes: Keyframes, new: Array) -> None:
-        """Match new keyframes to their neighbors, and to distant ones that look alike."""
-        front_end = self._front_end or SiftFrontEnd(fast=True)
-        chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
-        found = front_end.describe(chosen, self._most, lambda _: None)
-        for row, features in zip(new.tolist(), found, strict=True):
-            self.features[row] = features
-        pairs = pairs_with_earlier(self.features, new.tolist(), overlap=self._overlap)
-        _, matched = front_end.match(keyframes, self.features, pairs)
-        self.pairs += verify(matched, self.features, tick=lambda: None, quick=True)
 
     def _register(self, keyframes: Keyframes, row: int) -> bool:
         """Add a keyframe to the model that it matches best; return whether there is one."""
@@ -548,21 +534,28 @@ class GrowingModels:
         recent = (rows >= max(start, row + 1 - WATCHED)) & (rows <= row)
         if not why_no_motion(select(keyframes, recent)):
             place = self._begun(keyframes, pairs, range(max(start, row + 1 - NEWEST), row + 1))
-        if place is None:
+        if place is None or not self._completed(place, keyframes, row):
             self._attempts.fail()
             return False
-        self._lenses.update(place.model)
-        for one in range(row, place.rows[0] - 1, -1):
-            if one not in place.rows:
-                self._register_earlier(place, keyframes, one, row)
-            elif self._exact and turns_on_the_spot(place.model, one + 1):
-                self._follow_turn(place, keyframes, one)
         self._extend_back(place, keyframes, row, 0)
         views = views_from(place.model, keyframes, scale="arbitrary", normalize=True)
         place.move_to(views.T_world_camera)
         self._places.append(place)
         self._tried_join_at = 0
         return True
+
+    def _completed(self, place: PlaceModel, keyframes: Keyframes, row: int) -> bool:
+        """Add what a first model left out, and its turns; return whether its points will last."""
+        lenses = deepcopy(self._lenses)
+        self._lenses.update(place.model)
+        for one in range(row, place.rows[0] - 1, -1):
+            if one not in place.rows:
+                self._register_earlier(place, keyframes, one, row)
+            elif self._exact and turns_on_the_spot(place.model, one + 1):
+                self._follow_turn(place, keyframes, one)
+        lasts = place.turned or has_enough_points(place.model)
+        self._lenses = self._lenses if lasts else lenses
+        return lasts
 
     def _begun(self, keyframes: Keyframes, pairs: list[Pair], rows: range) -> PlaceModel | None:
         """Return a place that lacks at most one of some keyframes; None if there is none.
@@ -578,7 +571,7 @@ class GrowingModels:
             if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
-            if place and has_enough_points(place.model):
+            if place and place.model.num_points3D() >= INITIAL_INLIERS:
                 found.append(InitialModel.of(place, pairs, known_lens=known))
                 if found[-1].convincing:
                     return place

@@ -10,9 +10,10 @@ from typing import Any
 import cv2
 import numpy as np
 
-from pipeline.contract import Array
+from pipeline.contract import Array, Keyframes
 from stages.pose._features import Features, match
-from stages.pose._front_end import PairMatches, strongest
+from stages.pose._front_end import FrontEnd, PairMatches, strongest
+from stages.pose._places import select
 from stages.pose._retrieval import most_similar
 
 __all__ = [
@@ -20,6 +21,7 @@ __all__ = [
     "MIN_INLIERS",
     "Pair",
     "choose_pairs",
+    "match_new",
     "pack_matches",
     "pairs_with_earlier",
     "renumbered",
@@ -88,6 +90,25 @@ def choose_pairs(
             if far[j] and score[i, j] >= COARSE_MATCHES:
                 chosen.add((min(i, int(j)), max(i, int(j))))
     return sorted(chosen, key=lambda pair: (pair[1] - pair[0], pair[0]))
+
+
+def match_new(
+    front_end: FrontEnd,
+    keyframes: Keyframes,
+    features: list[Features],
+    new: Array,
+    *,
+    most: int,
+    overlap: int,
+) -> list[Pair]:
+    """Set the `features` of `new` rows, `most` each; return their pairs with earlier keyframes."""
+    chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
+    found = front_end.describe(chosen, most, lambda _: None)
+    for row, some in zip(new.tolist(), found, strict=True):
+        features[row] = some
+    pairs = pairs_with_earlier(features, new.tolist(), overlap=overlap)
+    _, matched = front_end.match(keyframes, features, pairs)
+    return verify(matched, features, tick=lambda: None, quick=True)
 
 
 def pairs_with_earlier(
