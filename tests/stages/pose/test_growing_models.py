@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import Any
 
 import cv2
 import numpy as np
@@ -14,7 +15,7 @@ from stages.pose import colmap
 from stages.pose._features import Features
 from stages.pose._growing_models import GrowingModels
 from stages.pose._initialization import LONGEST_WAIT, PATIENCE, Attempts, InitialModel
-from stages.pose._matching import Pair
+from stages.pose._matching import Pair, match_new
 from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
@@ -271,7 +272,7 @@ def test_attempts_that_keep_failing_become_rare_but_do_not_end() -> None:
 
 @pytest.mark.parametrize("left_out", [False, True])
 def test_a_keyframe_does_not_jump_to_what_looks_the_same(
-    keyframes: Keyframes, left_out: bool
+    keyframes: Keyframes, left_out: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Keyframe 8 has more matches with points of an early one than with its neighbors.
 
@@ -279,20 +280,19 @@ def test_a_keyframe_does_not_jump_to_what_looks_the_same(
     """
     models = grown(some_of(keyframes, range(8)))
     right = poses(grown(some_of(keyframes, range(9))))[8]
-    match = models._match
 
-    def with_a_twin(shown: Keyframes, new: np.ndarray) -> None:
-        match(shown, new)
+    def with_a_twin(*args: Any, **options: int) -> list[Pair]:
+        new = match_new(*args, **options)
         own, twin = models.features[8], models.features[2]
         models.features[8] = Features(
             xy=np.vstack([own.xy, twin.xy]),
             descriptors=np.vstack([own.descriptors, twin.descriptors]),
         )
         rows = np.arange(len(twin))
-        models.pairs = [pair for pair in models.pairs if pair.j != 8 or pair.i == 7]
-        models.pairs.append(Pair(i=2, j=8, inliers=np.column_stack([rows, len(own) + rows])))
+        new = [pair for pair in new if pair.j != 8 or pair.i == 7]
+        return [*new, Pair(i=2, j=8, inliers=np.column_stack([rows, len(own) + rows]))]
 
-    models._match = with_a_twin
+    monkeypatch.setattr("stages.pose._growing_models.match_new", with_a_twin)
     if left_out:
         register = models._register
         models._register = lambda keyframes, row: row != 8 and register(keyframes, row)
