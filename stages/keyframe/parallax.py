@@ -30,6 +30,7 @@ from pipeline.contract import (
     Stage,
 )
 from pipeline.contract.places import DROPPED
+from stages._geometry.static_camera import STATIC_SHARE, static_share
 from stages.keyframe._assembly import Assembler
 from stages.keyframe._candidate import CandidateFrame, thinned
 from stages.keyframe._growing_selection import GrowingSelection
@@ -174,7 +175,7 @@ class Model(Stage[Config]):
         at_s = float(frames.pts_ns[-1]) / 1e9
         if at_s >= PATIENCE_S and not self._warned:
             self._warned = True
-            if len(self._growing.frames) < FEW:
+            if self._stands_still():
                 self.warn(
                     f"no parallax yet: the camera hardly moved in its first {PATIENCE_S:.0f} s; "
                     "its place begins to grow when it moves sideways"
@@ -197,6 +198,13 @@ class Model(Stage[Config]):
             kept = self._thin_to_step()
         self.measure("keyframes_count", len(kept))
         return self._assembler.keyframes(kept)
+
+    def _stands_still(self) -> bool:
+        """Return whether there are few keyframes, or only those that passing things caused."""
+        if len(self._growing.frames) < FEW:
+            return True
+        shown = self._assembler.keyframes(self._growing.frames, growing=True)
+        return static_share(shown.images, shown.shot, shown.masks) > STATIC_SHARE
 
     def _take_growing(self, limit: int, delay_s: float = 0.0, now_ns: int = 0) -> None:
         """Choose among the new frames; warn when there are too many for the first time."""

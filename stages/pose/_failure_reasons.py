@@ -5,10 +5,10 @@ from __future__ import annotations
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
+from stages._geometry.static_camera import STATIC_SHARE, static_share
 from stages.pose._features import Features
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence
-from stages.pose._static_camera import STATIC_SHARE, static_share
 
 __all__ = [
     "enough_views",

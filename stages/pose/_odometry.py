@@ -56,6 +56,8 @@ Earlier keyframes take the most time already."""
 PATIENCE_S, ENOUGH_KEYFRAMES = 15.0, 20
 """Time and number of keyframes after which the lack of a place is reported. A look around before
 a walk takes 16."""
+SPREAD = 8
+"""Number of keyframes, at least, that show whether the camera stands still."""
 MOST_MAPPED = 160
 """Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
 
@@ -155,11 +157,12 @@ class Odometry(StructureFromMotion[C]):
     def _warn_without_place(self, keyframes: Keyframes) -> None:
         """Warn while there are many keyframes and no place, as of a camera that pans on a mount."""
         seen_s = float(keyframes.pts_ns[-1] - keyframes.pts_ns[0]) / 1e9
-        if (
-            not self._models.all
-            and len(keyframes.index) >= ENOUGH_KEYFRAMES
-            and seen_s >= PATIENCE_S
-        ):
+        count = len(keyframes.index)
+        if self._models.all or count < ENOUGH_KEYFRAMES or seen_s < PATIENCE_S:
+            return
+        # The keyframe stage reports a camera that stands still.
+        some = select(keyframes, np.arange(count) % (count // SPREAD) == 0)
+        if not why_no_motion(some):
             self.warn(
                 "no place yet: the camera only turns or zooms, or sees too little that rests; the "
                 "place begins to grow when it moves sideways past things at different distances"

@@ -11,7 +11,7 @@ features. The best attempt is used, the first on a tie. If it disagrees with its
 show a zoom, they are added one by one as in a growing place: see `_zoom.py`.
 
 A camera that is static, or only rotates or zooms, is detected before mapping, since COLMAP would
-register it: see `_static_camera.py` and `_parallax.py`.
+register it: see `_geometry/static_camera.py` and `_parallax.py`.
 """
 
 from __future__ import annotations

@@ -206,6 +206,17 @@ def test_updates_begin_with_the_same_keyframes() -> None:
     assert len(last.index) > len(passed[0].index)
 
 
+@pytest.mark.parametrize(("step_px", "said"), [(0.0, 1), (1.0, 0)])
+def test_a_camera_that_stands_still_is_reported_once(step_px: float, said: int) -> None:
+    events: list[object] = []
+    stage = parallax.Model(parallax.Config())
+    stage.open(Context(grows=True, report=events.append))
+    for frames, motion in clips(step_px, 200):
+        stage.process(replace(frames, pts_ns=3 * frames.pts_ns), motion)
+    texts = [event.text for event in events if isinstance(event, Warn)]
+    assert [text.split(":")[0] for text in texts] == said * ["no parallax yet"]
+
+
 def test_too_many_keyframes_are_told_at_once_and_once() -> None:
     events: list[object] = []
     stage = parallax.Model(parallax.Config(step=0.02, max_keyframes=20, drop_oldest=True))

@@ -7,10 +7,10 @@ import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Loss, Progress, Views
 from pipeline.errors import PartNotMade
+from stages._geometry.static_camera import static_share
 from stages._geometry.transforms import invert
 from stages.pose import odometry
 from stages.pose._places import select
-from stages.pose._static_camera import static_share
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.stages.pose.test_pose import keyframes_of
 from tests.support.scenes import Truth, arc, trajectory_error

@@ -7,11 +7,11 @@ import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Metric, Views, Warn
 from pipeline.errors import PartNotMade
+from stages._geometry.static_camera import static_share
 from stages._geometry.transforms import invert, project
 from stages.pose import colmap, given
 from stages.pose._failure_reasons import left_out, listed
 from stages.pose._features import Features, extract, match
-from stages.pose._static_camera import static_share
 from tests.support.scenes import Truth, alone, trajectory_error
 
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from pipeline.config import load
-from pipeline.contract import Context, Keyframes, Source, Views
+from pipeline.contract import Context, Keyframes, Source, Views, Warn
 from pipeline.contract.stage import find, options_of
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import align_sim3
@@ -94,14 +94,13 @@ def test_a_film_of_two_rooms(data: Path):
     assert np.sqrt(np.mean(np.sum(off**2, axis=1))) < 0.01 * path
 
 
-@pytest.mark.slow
-def test_a_slow_pan_by_hand_becomes_a_place_that_keeps_its_points(data: Path):
-    path = data / "action-sam2/bedroom.mp4"
-    stages = {}
-    for one in load(preset="live", overrides=["keyframe.interval_s=null"], uri=str(path)).choices:
+def followed(path: Path, *words: str) -> tuple[list[Views], list[str]]:
+    """Return the states of the place and the warnings while a clip passes preset live."""
+    stages, events = {}, []
+    for one in load(preset="live", overrides=list(words), uri=str(path)).choices:
         if one.step in ("decode", "sample", "flow", "segment", "keyframe", "pose"):
             stages[one.step] = find(one.step, one.model)(one.options)
-            stages[one.step].open(Context(threads=1, grows=True))
+            stages[one.step].open(Context(threads=1, grows=True, report=events.append))
     reader = stages["decode"].process(Source(uri=str(path), shown=path.name, name="clip"))
     grown = []
     for frames in stages["sample"].process(reader):
@@ -110,5 +109,19 @@ def test_a_slow_pan_by_hand_becomes_a_place_that_keeps_its_points(data: Path):
         if some is not None and (views := stages["pose"].process(some)) is not None:
             grown.append(views)
     reader.close()
+    return grown, [one.text for one in events if isinstance(one, Warn)]
+
+
+@pytest.mark.slow
+def test_a_slow_pan_by_hand_becomes_a_place_that_keeps_its_points(data: Path):
+    grown, _ = followed(data / "action-sam2/bedroom.mp4", "keyframe.interval_s=null")
     assert min(len(views.points) for views in grown) >= 60
     assert len(grown[-1].index) == grown[-1].candidates
+
+
+@pytest.mark.slow
+def test_a_fixed_camera_above_a_road_says_once_that_it_does_not_move(data: Path):
+    """The cars cause keyframes; with the small step, as many as from a camera that pans."""
+    grown, warnings = followed(data / "surveillance-intel/car-detection.mp4", "keyframe.step=0.01")
+    assert not grown
+    assert [text.split(":")[0] for text in warnings] == ["no parallax yet"]
