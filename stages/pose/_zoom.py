@@ -43,6 +43,9 @@ GOING_ON = 0.005
 """Change between two adjusted focal lengths from which a zoom has not ended."""
 SCALED = 0.04
 """Change of the logarithm of the scale from which two keyframes are tested for parallax."""
+SAME_RATE = 0.7
+"""Share of that change from which an adjacent step with parallax is the same motion: on a walk
+towards a wall, single steps may show none."""
 
 
 def may_zoom(keyframes: Keyframes) -> bool:
@@ -105,27 +108,32 @@ def end_of_zoom(
 ) -> int:
     """Return the keyframe at which the last zoom among some pairs has ended; 0 without one."""
     steps = {pair.j: pair for pair in pairs if pair.j == pair.i + 1}
+    scale = {row: _log_scale(step, features) for row, step in steps.items()}
 
     def zooms_to(row: int) -> bool:
-        step = steps.get(row)
-        return step is not None and _is_scaled(step, features) and evidence([step]).no_parallax
+        return abs(scale.get(row, 0)) > SCALED and evidence([steps[row]]).no_parallax
+
+    def walks_to(row: int, rate: float) -> bool:
+        return scale.get(row, 0) / rate > SAME_RATE and not evidence([steps[row]]).no_parallax
 
     backwards = range(max(steps, default=0), min(steps, default=1) - 1, -1)
     for rows in (list(rows) for zooms, rows in groupby(backwards, zooms_to) if zooms):
         # Steps towards distant things show their parallax only together.
         within = [pair for pair in pairs if rows[-1] - 1 <= pair.i and pair.j <= rows[0]]
-        if not has_parallax(within, evidence):
+        rate = max((scale[row] for row in rows), key=abs)
+        walks = walks_to(rows[-1] - 1, rate) or walks_to(rows[0] + 1, rate)
+        if not (walks or has_parallax(within, evidence)):
             return rows[0]
     return 0
 
 
-def _is_scaled(pair: Pair, features: list[Features]) -> bool:
-    """Return whether the matches of a pair are farther apart in one image than in the other."""
+def _log_scale(pair: Pair, features: list[Features]) -> float:
+    """Return the logarithm of how much farther apart the matches of a pair are in its second."""
     spreads = [
         features[row].xy[keypoints].var(axis=0).sum()
         for row, keypoints in zip((pair.i, pair.j), pair.inliers.T, strict=True)
     ]
-    return bool(abs(np.log(spreads[0] / spreads[1])) > 2 * SCALED)
+    return float(np.log(spreads[1] / spreads[0]) / 2)
 
 
 def _located(

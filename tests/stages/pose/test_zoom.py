@@ -125,6 +125,15 @@ def test_a_file_with_a_zoom_is_mapped_again(zoom: Truth) -> None:
 
 
 @pytest.mark.slow
+def test_a_walk_towards_a_wall_is_no_zoom() -> None:
+    """Some of its steps show no parallax."""
+    walk = film([Segment("dolly-in", 3.0, 0.7)], 24)
+    views = opened([]).process(until(keyframes_of(walk, 10), 9))
+    assert len(views.index) == 9
+    assert views.intrinsics[:, 0, 0] == pytest.approx(walk.path.focal_px[0], rel=0.03)
+
+
+@pytest.mark.slow
 def test_a_camera_that_only_pans_and_zooms_is_reported_while_it_runs() -> None:
     shown = keyframes_of(filmed(("pan-left", 3.0), ("zoom-in", 2.0), jitter=0), 1)
     shown = replace(shown, pts_ns=shown.index * 10**9)
