@@ -112,7 +112,7 @@ class GrowingSelection:
             self.frames.append(frame)
             self._views.append(view)
             self._changed = True
-            if len(self.frames) >= most + (not self._drops):
+            if len(self.frames) > most or (self._drops and len(self.frames) == most):
                 self._make_room()
         self._last = last
         if last is None or len(self.frames) < self._first:

@@ -553,9 +553,10 @@ class GrowingModels:
                 self._register_earlier(place, keyframes, one, row)
             elif self._exact and turns_on_the_spot(place.model, one + 1):
                 self._follow_turn(place, keyframes, one)
-        lasts = place.turned or has_enough_points(place.model)
-        self._lenses = self._lenses if lasts else lenses
-        return lasts
+        if place.turned or has_enough_points(place.model):
+            return True
+        self._lenses = lenses
+        return False
 
     def _begun(self, keyframes: Keyframes, pairs: list[Pair], rows: range) -> PlaceModel | None:
         """Return a place that lacks at most one of some keyframes; None if there is none.
