@@ -18,11 +18,10 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
-from stages.pose._agreement import NEAR
 from stages.pose._cameras import ANY_LENS, FOCAL_GUESSES, LensPrior
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features
-from stages.pose._front_end import FrontEnd, SiftFrontEnd, is_large
+from stages.pose._front_end import FrontEnd, SiftFrontEnd
 from stages.pose._initialization import (
     FIRST,
     INITIAL_INLIERS,
@@ -43,23 +42,22 @@ from stages.pose._loops import (
     early_end,
     end_times,
     has_come_back,
-    jumps,
     plausible,
     returns_to,
     too_short,
 )
-from stages.pose._mapping import GROWN, Mapper, fill_cache, fill_database, triangulate
+from stages.pose._mapping import GROWN, fill_cache, fill_database
 from stages.pose._matching import Pair, match_new, pack_matches, renumbered, unpack_matches
 from stages.pose._merging import matches_between, merged_poses
 from stages.pose._pair_selection import RETRIED, pairs_around, pairs_until, partners
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
-from stages.pose._patch_alignment import RADIUS_PX
+from stages.pose._place_mapper import SMALL, PlaceMapper
 from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
-from stages.pose._refinement import SmoothedImages, refine_observations
+from stages.pose._refinement import SmoothedImages
 from stages.pose._same_place import show_one_place
-from stages.pose._turns import follow_turn, is_supported, restore_turns, turns_on_the_spot
+from stages.pose._turns import turns_on_the_spot
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -73,13 +71,6 @@ WATCHED = 16
 TURNED_BACK = 2
 """Number of keyframes of a turn before a place began that each new one adds. All at once would
 delay the first cloud, and use a focal length that is still rough."""
-UNNOTICED = 2
-"""Number of keyframes before the first one found to zoom that get their own focal lengths too.
-Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
-SMALL = 60
-"""Number of images up to which a model is refined until it converges, with refined observations:
-larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
-focal length 1 % off instead of 17 %, in 0.4 s."""
 YOUNG = 16
 """Number of images below which focal length and depth may still be wrong: each new one is
 adjusted together with all others."""
@@ -92,7 +83,7 @@ takes 5 ms an image, and so an eighth of a second for each new one. Measured on 
 0.024 % of the path off while they grow, with 0.08 0.12 %."""
 
 
-class GrowingModels:
+class GrowingModels(PlaceMapper):
     """The places that a stream has shown so far."""
 
     def __init__(
@@ -119,21 +110,15 @@ class GrowingModels:
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
             lens: What is known about the lens.
         """
-        self._exact, self._front_end, self._refines = exact, front_end, True
+        super().__init__(exact=exact, seed=seed, front_end=front_end, lens=lens)
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
-        self._refines_given, self._seed = refine_intrinsics, seed
+        self._refines_given = refine_intrinsics
         self.index: Array = np.zeros(0, np.int64)
         """Source index of each keyframe."""
-        self._lenses = Lenses(lens)
         self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
         self._attempts, self._tried_join_at = Attempts(), 0
-        self._smooth = SmoothedImages()
         self._snapshot: dict[str, Any] | None = None
-        self.features: list[Features] = []
-        """Features of each keyframe."""
-        self.pairs: list[Pair] = []
-        """Verified matches."""
         self.twins: tuple[int, int] | None = None
         """Times of the first two keyframes that look the same but are too far apart for it, ns."""
 
@@ -281,17 +266,6 @@ class GrowingModels:
         moved = replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
         return self._with_turns(moved, keyframes)
 
-    def _with_turns(self, place: PlaceModel, keyframes: Keyframes) -> PlaceModel:
-        """Return a place that was made from its poses, with the points of its turns added."""
-        if place.turned:
-            restore_turns(place, self.pairs, partial(self._refine_observations, place, keyframes))
-        return place
-
-    def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
-        """Return the model that the matches and these poses determine."""
-        database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
-        return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
-
     def _register(self, keyframes: Keyframes, row: int) -> bool:
         """Add a keyframe to the model that it matches best; return whether there is one."""
         earlier = partners(self.pairs, row)
@@ -353,81 +327,6 @@ class GrowingModels:
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
 
-    def _follow_zoom(
-        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
-    ) -> None:
-        """Choose the camera of a new keyframe; where a zoom begins, also of those just before."""
-        follow = partial(self._lenses.follow_zoom, keyframes, self.features, pairs, row)
-        if follow(place.model, newest=True):
-            again = [one for one in place.rows[FIRST:].tolist() if row - UNNOTICED <= one < row]
-            place.take_out(again)
-            for one in again:
-                self._register_earlier(place, keyframes, one, one, zooms=True)
-            follow(place.model, newest=True, likely=True)
-
-    def _register_earlier(
-        self,
-        place: PlaceModel,
-        keyframes: Keyframes,
-        earlier: int,
-        row: int,
-        *,
-        zooms: bool = False,
-    ) -> bool:
-        """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
-        pairs = pairs_around(self.pairs, earlier, row)
-        self._lenses.follow_zoom(
-            keyframes, self.features, pairs, earlier, place.model, likely=zooms
-        )
-        mapper = self._located(place, keyframes, pairs, earlier)
-        if mapper is None:
-            return False
-        self._extend(place, mapper, keyframes, earlier, adjust=True)
-        return True
-
-    def _extend(
-        self, place: PlaceModel, mapper: Mapper, keyframes: Keyframes, row: int, *, adjust: bool
-    ) -> None:
-        """Add the points of a keyframe that a mapper has located, and close the mapper."""
-        if (place.centered_at or place.turned) and turns_on_the_spot(place.model, row + 1):
-            mapper.triangulate(row + 1)
-            mapper.close()
-            self._follow_turn(place, keyframes, row)
-        else:
-            mapper.extend(row + 1, adjust=adjust)
-            mapper.close()
-        if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
-            self._lenses.update(place.model)
-
-    def _follow_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        align = partial(self._refine_observations, place, keyframes)
-        follow_turn(place, row + 1, self.pairs, align)
-
-    def _located(
-        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
-    ) -> Mapper | None:
-        """Give a keyframe a pose; return the mapper that did, or None if there is none.
-
-        Where few points are in view, more may match something else that looks the same. A pose
-        that jumps there is found again, from the nearest keyframes alone.
-        """
-        mapper = self._mapper(place, keyframes, pairs)
-        if not mapper.locate(row + 1):
-            mapper.close()
-            return None
-        if place.turned and not is_supported(place.model, row + 1, pairs):
-            mapper.close()
-            place.model.deregister_frame(row + 1)
-            return None
-        distant = {(p.i, p.j) for p in pairs if row in (p.i, p.j) and p.j - p.i > NEAR}
-        if not (distant and jumps(place.model, pairs, row)):
-            return mapper
-        mapper.close()
-        place.model.deregister_frame(row + 1)
-        self.pairs = [p for p in self.pairs if (p.i, p.j) not in distant]
-        pairs = [p for p in pairs if (p.i, p.j) not in distant]
-        return self._located(place, keyframes, pairs, row)
-
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop that drift explains and the images confirm; return True if closed."""
         if too_short(loop, row):
@@ -454,65 +353,6 @@ class GrowingModels:
         return returns_to(
             model, cache, keyframes, row, seed=self._seed, refine_intrinsics=self._refines
         )
-
-    def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
-        # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
-        exact = self._exact or place.model.num_reg_images() > SMALL
-        return Mapper(
-            place.model,
-            fill_cache(self.features, self._lenses.of(keyframes), pairs),
-            seed=self._seed,
-            refine_intrinsics=self._refines,
-            loss_scale_px=place.loss_scale_px if exact else None,
-            keep_narrow=place.turned,
-            triangulated=lambda: exact and self._refine_observations(place, keyframes),
-        )
-
-    def _refine(
-        self, place: PlaceModel, keyframes: Keyframes, row: int, *, background: bool = False
-    ) -> None:
-        """Refine a model as a whole, with the matches up to a keyframe."""
-        self._apply_adjustment(place, keyframes, row)
-        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
-        if background:
-            place.adjustment = mapper.refine_in_background()
-        else:
-            mapper.refine()
-        mapper.close()
-        place.refined_at, place.loop = place.model.num_reg_images(), False
-
-    def _apply_adjustment(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        """Take over the result of an adjustment in the background, if there is one."""
-        if place.adjustment is None:
-            return
-        place.adjustment.apply(place.model)
-        place.adjustment = None
-        self._lenses.update(place.model)
-        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
-        mapper.tidy()
-        mapper.close()
-
-    def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
-        radius = 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
-        return refine_observations(
-            place.model, keyframes.images, place.refined, self._smooth, radius
-        )
-
-    def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        """Do the work of `_refine` and `_converge` with a single adjustment."""
-        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
-        mapper.tidy()
-        mapper.complete()
-        mapper.close()
-        self._converge(place, keyframes, ROUGHLY_CONVERGED)
-        place.refined_at, place.loop = place.converged_at, False
-
-    def _converge(
-        self, place: PlaceModel, keyframes: Keyframes, converged: float = CONVERGED
-    ) -> None:
-        if place.model.num_reg_images() <= SMALL:
-            self._refine_observations(place, keyframes)
-        place.converge(converged, refine_intrinsics=self._refines)
 
     def _posed(self) -> set[int]:
         return {one for place in self._places for one in place.rows.tolist()}

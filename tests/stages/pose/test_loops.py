@@ -12,7 +12,7 @@ import pytest
 
 from pipeline.contract import Context, Keyframes, Loss, Views, Warn
 from pipeline.worker_process import WorkerProcess
-from stages.pose import _growing_models, colmap, odometry
+from stages.pose import _growing_models, _place_mapper, colmap, odometry
 from stages.pose._adjustment import solve
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._colmap_stage import silence_colmap
@@ -146,7 +146,8 @@ def test_keyframes_are_added_while_all_are_adjusted(
     film: Truth, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keyframes = keyframes_with(np.stack([film.images[i] for i in range(16)]))
-    monkeypatch.setattr(_growing_models, "SMALL", 8)
+    for module in (_growing_models, _place_mapper):
+        monkeypatch.setattr(module, "SMALL", 8)
     monkeypatch.setattr(_growing_models, "MEANWHILE", 0.3)
     at_once = grown(keyframes)
     began, released, adjust = threading.Event(), threading.Event(), pycolmap.bundle_adjustment

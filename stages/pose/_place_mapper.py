@@ -1,0 +1,205 @@
+"""What is done to a single place of a stream: a keyframe is added, and the model is refined."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from pipeline.contract import Array, Keyframes
+from pipeline.errors import later
+from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
+from stages.pose._agreement import NEAR
+from stages.pose._cameras import LensPrior
+from stages.pose._features import Features
+from stages.pose._front_end import FrontEnd, is_large
+from stages.pose._initialization import (
+    FIRST,
+)
+from stages.pose._lenses import Lenses
+from stages.pose._loops import (
+    jumps,
+)
+from stages.pose._mapping import Mapper, fill_cache, fill_database, triangulate
+from stages.pose._matching import Pair
+from stages.pose._pair_selection import pairs_around, pairs_until
+from stages.pose._patch_alignment import RADIUS_PX
+from stages.pose._place_model import PlaceModel
+from stages.pose._refinement import SmoothedImages, refine_observations
+from stages.pose._turns import follow_turn, is_supported, restore_turns, turns_on_the_spot
+
+pycolmap = later("pycolmap")
+
+__all__ = ["SMALL", "PlaceMapper"]
+
+UNNOTICED = 2
+"""Number of keyframes before the first one found to zoom that get their own focal lengths too.
+Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
+SMALL = 60
+"""Number of images up to which a model is refined until it converges, with refined observations:
+larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
+focal length 1 % off instead of 17 %, in 0.4 s."""
+
+
+class PlaceMapper:
+    """Features, matches and cameras of a stream, with which its places are extended and refined.
+
+    Which place a keyframe belongs to is left to `GrowingModels`, which describes the arguments.
+    """
+
+    def __init__(
+        self, *, exact: bool, seed: int, front_end: FrontEnd | None, lens: LensPrior
+    ) -> None:
+        """Start without keyframes."""
+        self._exact, self._front_end, self._seed = exact, front_end, seed
+        self._refines = True
+        self._lenses = Lenses(lens)
+        self._smooth = SmoothedImages()
+        self.features: list[Features] = []
+        """Features of each keyframe."""
+        self.pairs: list[Pair] = []
+        """Verified matches."""
+
+    def _with_turns(self, place: PlaceModel, keyframes: Keyframes) -> PlaceModel:
+        """Return a place that was made from its poses, with the points of its turns added."""
+        if place.turned:
+            restore_turns(place, self.pairs, partial(self._refine_observations, place, keyframes))
+        return place
+
+    def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
+        """Return the model that the matches and these poses determine."""
+        database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
+        return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
+
+    def _follow_zoom(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> None:
+        """Choose the camera of a new keyframe; where a zoom begins, also of those just before."""
+        follow = partial(self._lenses.follow_zoom, keyframes, self.features, pairs, row)
+        if follow(place.model, newest=True):
+            again = [one for one in place.rows[FIRST:].tolist() if row - UNNOTICED <= one < row]
+            place.take_out(again)
+            for one in again:
+                self._register_earlier(place, keyframes, one, one, zooms=True)
+            follow(place.model, newest=True, likely=True)
+
+    def _register_earlier(
+        self,
+        place: PlaceModel,
+        keyframes: Keyframes,
+        earlier: int,
+        row: int,
+        *,
+        zooms: bool = False,
+    ) -> bool:
+        """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
+        pairs = pairs_around(self.pairs, earlier, row)
+        self._lenses.follow_zoom(
+            keyframes, self.features, pairs, earlier, place.model, likely=zooms
+        )
+        mapper = self._located(place, keyframes, pairs, earlier)
+        if mapper is None:
+            return False
+        self._extend(place, mapper, keyframes, earlier, adjust=True)
+        return True
+
+    def _extend(
+        self, place: PlaceModel, mapper: Mapper, keyframes: Keyframes, row: int, *, adjust: bool
+    ) -> None:
+        """Add the points of a keyframe that a mapper has located, and close the mapper."""
+        if (place.centered_at or place.turned) and turns_on_the_spot(place.model, row + 1):
+            mapper.triangulate(row + 1)
+            mapper.close()
+            self._follow_turn(place, keyframes, row)
+        else:
+            mapper.extend(row + 1, adjust=adjust)
+            mapper.close()
+        if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
+            self._lenses.update(place.model)
+
+    def _follow_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        align = partial(self._refine_observations, place, keyframes)
+        follow_turn(place, row + 1, self.pairs, align)
+
+    def _located(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> Mapper | None:
+        """Give a keyframe a pose; return the mapper that did, or None if there is none.
+
+        Where few points are in view, more may match something else that looks the same. A pose
+        that jumps there is found again, from the nearest keyframes alone.
+        """
+        mapper = self._mapper(place, keyframes, pairs)
+        if not mapper.locate(row + 1):
+            mapper.close()
+            return None
+        if place.turned and not is_supported(place.model, row + 1, pairs):
+            mapper.close()
+            place.model.deregister_frame(row + 1)
+            return None
+        distant = {(p.i, p.j) for p in pairs if row in (p.i, p.j) and p.j - p.i > NEAR}
+        if not (distant and jumps(place.model, pairs, row)):
+            return mapper
+        mapper.close()
+        place.model.deregister_frame(row + 1)
+        self.pairs = [p for p in self.pairs if (p.i, p.j) not in distant]
+        pairs = [p for p in pairs if (p.i, p.j) not in distant]
+        return self._located(place, keyframes, pairs, row)
+
+    def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
+        # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
+        exact = self._exact or place.model.num_reg_images() > SMALL
+        return Mapper(
+            place.model,
+            fill_cache(self.features, self._lenses.of(keyframes), pairs),
+            seed=self._seed,
+            refine_intrinsics=self._refines,
+            loss_scale_px=place.loss_scale_px if exact else None,
+            keep_narrow=place.turned,
+            triangulated=lambda: exact and self._refine_observations(place, keyframes),
+        )
+
+    def _refine(
+        self, place: PlaceModel, keyframes: Keyframes, row: int, *, background: bool = False
+    ) -> None:
+        """Refine a model as a whole, with the matches up to a keyframe."""
+        self._apply_adjustment(place, keyframes, row)
+        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
+        if background:
+            place.adjustment = mapper.refine_in_background()
+        else:
+            mapper.refine()
+        mapper.close()
+        place.refined_at, place.loop = place.model.num_reg_images(), False
+
+    def _apply_adjustment(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        """Take over the result of an adjustment in the background, if there is one."""
+        if place.adjustment is None:
+            return
+        place.adjustment.apply(place.model)
+        place.adjustment = None
+        self._lenses.update(place.model)
+        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
+        mapper.tidy()
+        mapper.close()
+
+    def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
+        radius = 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
+        return refine_observations(
+            place.model, keyframes.images, place.refined, self._smooth, radius
+        )
+
+    def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        """Do the work of `_refine` and `_converge` with a single adjustment."""
+        mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
+        mapper.tidy()
+        mapper.complete()
+        mapper.close()
+        self._converge(place, keyframes, ROUGHLY_CONVERGED)
+        place.refined_at, place.loop = place.converged_at, False
+
+    def _converge(
+        self, place: PlaceModel, keyframes: Keyframes, converged: float = CONVERGED
+    ) -> None:
+        if place.model.num_reg_images() <= SMALL:
+            self._refine_observations(place, keyframes)
+        place.converge(converged, refine_intrinsics=self._refines)
