@@ -49,7 +49,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from benchmarks.continued import measured
-from benchmarks.live_films import DRIFTING, FOLDER, Filmed, filmed
+from benchmarks.live_films import FOLDER, VARIED, Filmed, filmed
 from benchmarks.live_run import CLOUD, TRAJECTORY, State, Usage, Watched, watched
 from benchmarks.live_score import (
     GRACE_S,
@@ -166,7 +166,7 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
     decoded, trajectories = metrics(run, "decode"), run.states[TRAJECTORY]
     live_clouds = clouds(run, film, growing(run.states[CLOUD], run))
     late_s = delays(film, live_clouds, seconds)
-    solids = FILMS["corridor" if case.name == DRIFTING else case.name](640).scene.solids
+    solids = FILMS[VARIED.get(case.name, case.name)](640).scene.solids
     surface_s = surface_delays(film, solids, live_clouds, seconds)
     in_time, missing = int(np.sum(surface_s <= GRACE_S)), int(np.isinf(surface_s).sum())
     lacks = np.isinf(surface_delays(film, solids, [(0.0, cloud)], seconds))
@@ -240,7 +240,7 @@ def films(options: argparse.Namespace) -> int:
     print("| " + " | ".join(HEADS) + " |\n" + "|---" * len(HEADS) + "|", flush=True)
     kind = " ".join([f"{options.seconds:g} s", *options.words])
     failed = 0
-    for name in options.only or [*FILMS, DRIFTING]:
+    for name in options.only or [*FILMS, *VARIED]:
         case = Case(name=name, kind=kind)
         try:
             results = measured(
@@ -339,7 +339,7 @@ def growth(at_s: Array, memory_mb: Array) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("what", nargs="?", choices=("films", "cuts", "loop"), default="films")
-    parser.add_argument("--only", nargs="+", choices=[*FILMS, DRIFTING], metavar="NAME")
+    parser.add_argument("--only", nargs="+", choices=[*FILMS, *VARIED], metavar="NAME")
     parser.add_argument("--seconds", type=float, default=60, help="longest part of each film")
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--folder", type=Path, default=FOLDER)

@@ -18,14 +18,19 @@ import numpy as np
 from pipeline.contract import Array
 from tests.support.scenes import encode
 from tests.support.scenes.live import COVERED_S, FILMS
+from tests.support.scenes.rolling import rolling
 from tests.support.scenes.staged import Staged
 
-__all__ = ["DRIFTING", "FOLDER", "Filmed", "filmed", "surface"]
+__all__ = ["FOLDER", "VARIED", "Filmed", "filmed", "surface"]
 
 FOLDER = Path(tempfile.gettempdir()) / "reel3d-live"
 DRIFTING, NARROW = "drifting", 616
 """Name and width of the four rooms made 4 % narrower. The camera model does not fit, so that poses
 drift as with a real lens, and the loop has something to correct."""
+ROLLING = "rolling"
+"""Name of the unsteady hand with a rolling shutter."""
+VARIED = {DRIFTING: "corridor", ROLLING: "shaken"}
+"""The film that each of these is made from."""
 EVERY = 6
 """Frames between two looks at the true surface."""
 COLUMNS = 320
@@ -90,8 +95,8 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
     """Return a film, after making it if it is not in the folder."""
     folder.mkdir(parents=True, exist_ok=True)
     video, truth = folder / f"{name}.mp4", folder / f"{name}.npz"
-    if name == DRIFTING:
-        return _narrowed(filmed("corridor", folder), video)
+    if name in VARIED:
+        return _varied(filmed(VARIED[name], folder), name, video)
     if not truth.exists():
         film = FILMS[name](640)
         unfinished = folder / f"unfinished-{name}.mp4"
@@ -112,18 +117,24 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
         return Filmed(name=name, path=video, **arrays)
 
 
-def _narrowed(film: Filmed, video: Path) -> Filmed:
-    """Return a film whose pixels are not square, after writing it if it is not there."""
+def _varied(film: Filmed, name: str, video: Path) -> Filmed:
+    """Return one of the `VARIED` films, after writing it if it is not there."""
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
-        with av.open(str(film.path)) as source:
-            frames = source.decode(video=0)
-            images = [
-                one.to_ndarray(format="rgb24", width=NARROW, height=one.height) for one in frames
-            ]
-        encode(unfinished, images, bframes=0)
+        encode(unfinished, _rolling(film) if name == ROLLING else _narrowed(film), bframes=0)
         unfinished.replace(video)
-    return replace(film, name=DRIFTING, path=video)
+    return replace(film, name=name, path=video)
+
+
+def _narrowed(film: Filmed) -> list[Array]:
+    with av.open(str(film.path)) as source:
+        frames = source.decode(video=0)
+        return [one.to_ndarray(format="rgb24", width=NARROW, height=one.height) for one in frames]
+
+
+def _rolling(film: Filmed) -> list[Array]:
+    scene = FILMS[film.name](640)
+    return [rolling(scene, i, image) for i, image in enumerate(scene.images)]
 
 
 def surface(film: Staged, columns: int = COLUMNS) -> tuple[Array, Array, Array]:

@@ -27,7 +27,7 @@ os.environ |= {**SETTINGS, **os.environ}
 import numpy as np
 
 from benchmarks.live import LAST_S
-from benchmarks.live_films import Filmed, filmed
+from benchmarks.live_films import VARIED, Filmed, filmed
 from benchmarks.live_score import GRACE_S, surface_delays
 from pipeline.config import load
 from pipeline.contract import Array, Context, DepthMaps, Source, Views
@@ -83,7 +83,7 @@ def shared(views: Views, depth: Array) -> Array:
 
 def measure(name: str, kind: str, words: list[str]) -> list[float]:
     """Return the cells of a film's row."""
-    film, scene = filmed(name), FILMS[name](640)
+    film, scene = filmed(name), FILMS[VARIED.get(name, name)](640)
     stages, true = opened(film, words), cache(lambda frame: scene.depth(frame))
     clouds, cpu_s, count = list[tuple[float, Array]](), 0.0, 0
     for at_s, views in states(film, stages):
@@ -110,7 +110,7 @@ def main() -> None:
     keep_freed()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("words", nargs="*", metavar="OPTION", help="such as depth.neighbors=4")
-    parser.add_argument("--only", nargs="+", choices=list(FILMS), default=list(FILMS))
+    parser.add_argument("--only", nargs="+", choices=[*FILMS, *VARIED], default=list(FILMS))
     parser.add_argument("--depth", choices=("estimated", "shared", "true"), default="estimated")
     options = parser.parse_args()
     print("| film | in time | late | never | precision | F | CPU ms of depth a keyframe |")

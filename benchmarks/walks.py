@@ -1,10 +1,11 @@
 """Poses of a live camera in many rooms: how often a place is late, split or wrong.
 
-    python -m benchmarks.walks [--rooms 12] [--results FILE] [--only KIND ...]
+    python -m benchmarks.walks [--rooms 12] [--results FILE] [--only KIND ...] [--readout-ms 25]
 
 The other benchmarks of growing places have one room for each kind of motion, and their options were
 chosen on those. Here each kind is filmed in other rooms. Every tenth frame of 30 a second is a
-keyframe, compressed as JPEG, and they arrive one by one with the options of preset live.
+keyframe, compressed as JPEG, and they arrive one by one with the options of preset live. With
+`--readout-ms`, the camera has a rolling shutter; `--uncorrected` leaves that as it is.
 
 A place is wrong if, in its last state, its focal length is off by more than 5 % or its trajectory
 by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once.
@@ -17,6 +18,7 @@ import os
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from pipeline.native_threads import SETTINGS
@@ -35,6 +37,7 @@ from stages.pose._places import select
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.films import around, film
 from tests.support.scenes.paths import Segment, with_turn_radius
+from tests.support.scenes.rolling import rolling, unsteady
 from tests.support.scenes.rooms_in_a_row import AGAIN, BACK, THERE, rooms_in_a_row, walk
 from tests.support.scenes.staged import Staged, staged
 
@@ -82,6 +85,7 @@ KINDS: dict[str, Callable[[int], Staged]] = {
     "walk, turn, zoom, walk": _moves(Segment("truck-left", 2.5, 0.7), TURN, ZOOM, SIDEWAYS),
     "zoom while walking": _zooming,
     "loop": lambda seed: staged(around(seed, seconds=15, length_m=13.5)),
+    "shaken loop": lambda seed: unsteady(KINDS["loop"](seed), 8.0, seed),
     "four rooms": _four_rooms,
 }
 
@@ -113,7 +117,7 @@ class Result:
         return any(focal > WRONG_FOCAL or off > WRONG_PERCENT for _, focal, off in self.places)
 
 
-def keyframes_of(whole: Staged) -> tuple[Keyframes, Staged]:
+def keyframes_of(whole: Staged, readout_s: float = 0.0) -> tuple[Keyframes, Staged]:
     """Return the keyframes of a film, and the film of only these."""
     every, path = slice(None, None, EVERY), whole.path
     path = replace(
@@ -124,7 +128,11 @@ def keyframes_of(whole: Staged) -> tuple[Keyframes, Staged]:
     )
     some = replace(whole, path=path)
     quality = [cv2.IMWRITE_JPEG_QUALITY, JPEG_QUALITY]
-    coded = [cv2.imencode(".jpg", image, quality)[1] for image in some.images]
+    images = [
+        rolling(whole, EVERY * n, image, readout_s) if readout_s else image
+        for n, image in enumerate(some.images)
+    ]
+    coded = [cv2.imencode(".jpg", image, quality)[1] for image in images]
     keyframes = Keyframes(
         images=np.stack([cv2.imdecode(one, cv2.IMREAD_COLOR) for one in coded]),
         pts_ns=some.pts_ns,
@@ -136,10 +144,10 @@ def keyframes_of(whole: Staged) -> tuple[Keyframes, Staged]:
     return keyframes, some
 
 
-def measure(case: Case) -> Result:
+def measure(case: Case, readout_s: float, *, corrected: bool) -> Result:
     """Follow a film."""
-    keyframes, truth = keyframes_of(KINDS[case.kind](int(case.name)))
-    stage = odometry.Model(odometry.Config(growth=1))
+    keyframes, truth = keyframes_of(KINDS[case.kind](int(case.name)), readout_s)
+    stage = odometry.Model(odometry.Config(growth=1, rolling_shutter=corrected))
     stage.open(Context(threads=1))
     first, places, cpu_s = 0, list[Views](), 0.0
     for count in range(2, len(truth) + 1):
@@ -189,10 +197,15 @@ def main() -> None:
     parser.add_argument("--rooms", type=int, default=12)
     parser.add_argument("--results", type=Path, default=Path("walks.jsonl"))
     parser.add_argument("--only", nargs="*", choices=list(KINDS), default=list(KINDS))
+    parser.add_argument("--readout-ms", type=float, default=0)
+    parser.add_argument("--uncorrected", action="store_true")
     arguments = parser.parse_args()
     seeds = range(FIRST_SEED, FIRST_SEED + arguments.rooms)
     cases = [Case(kind=kind, name=str(seed)) for kind in arguments.only for seed in seeds]
-    results = measured(arguments.results, Result, cases, measure)
+    run = partial(
+        measure, readout_s=arguments.readout_ms / 1000, corrected=not arguments.uncorrected
+    )
+    results = measured(arguments.results, Result, cases, run)
     print(
         "| motion | films | no place | several places | wrong | keyframes until a place: median, "
         "most | posed | error %: median, most | CPU s a keyframe |"

@@ -19,6 +19,7 @@ pycolmap = later("pycolmap")
 __all__ = [
     "CONVERGED",
     "LOSS_SCALE_PX",
+    "MEDIANS",
     "ROUGHLY_CONVERGED",
     "STEADY",
     "adjust",

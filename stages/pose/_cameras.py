@@ -18,6 +18,8 @@ __all__ = [
     "FOCAL_GUESSES",
     "LensPrior",
     "cameras_for",
+    "clear_distortion",
+    "distortion_of",
     "given_camera",
     "unknown_camera",
     "with_usable_intrinsics",
@@ -122,3 +124,16 @@ def given_camera(camera_id: int, K: Array, size: tuple[int, int]) -> pycolmap.Ca
         params=[fx, cx, cy] if square else [fx, fy, cx, cy],
         has_prior_focal_length=True,
     )
+
+
+def distortion_of(model: pycolmap.Reconstruction) -> list[float]:
+    """Return the distortion coefficients of all cameras of a model."""
+    return [one.params[i] for one in model.cameras.values() for i in one.extra_params_idxs()]
+
+
+def clear_distortion(model: pycolmap.Reconstruction) -> None:
+    """Set the distortion coefficients of all cameras of a model to 0."""
+    for camera in model.cameras.values():
+        params = np.array(camera.params)
+        params[camera.extra_params_idxs()] = 0
+        camera.params = params

@@ -55,7 +55,9 @@ from stages.pose._place_mapper import SMALL, PlaceMapper
 from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
+from stages.pose._readout import Readout
 from stages.pose._refinement import SmoothedImages
+from stages.pose._rolling_shutter import corrected_features
 from stages.pose._same_place import show_one_place
 from stages.pose._turns import turns_on_the_spot
 from stages.pose._views import views_from
@@ -97,6 +99,7 @@ class GrowingModels(PlaceMapper):
         seed: int,
         front_end: FrontEnd | None = None,
         lens: LensPrior = ANY_LENS,
+        rolling_shutter: bool = False,
     ) -> None:
         """Start without keyframes.
 
@@ -109,10 +112,11 @@ class GrowingModels(PlaceMapper):
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
             lens: What is known about the lens.
+            rolling_shutter: Whether one is looked for; see `readouts`.
         """
         super().__init__(exact=exact, seed=seed, front_end=front_end, lens=lens)
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
-        self._refines_given = refine_intrinsics
+        self._refines_given, self._may_roll = refine_intrinsics, rolling_shutter
         self.index: Array = np.zeros(0, np.int64)
         """Source index of each keyframe."""
         self._places: list[PlaceModel] = []
@@ -137,6 +141,11 @@ class GrowingModels(PlaceMapper):
     def turned(self) -> bool:
         """Whether any model needs points with little parallax."""
         return any(place.turned for place in self._places)
+
+    @property
+    def readouts(self) -> dict[int, Readout]:
+        """Readouts by which the keypoints of the models are corrected, by image id."""
+        return {i: one for place in self._places for i, one in place.posed_readouts.items()}
 
     @property
     def lost(self) -> int:
@@ -187,8 +196,15 @@ class GrowingModels(PlaceMapper):
         return place.model
 
     def of(self, keyframes: Keyframes) -> Self:
-        """Return what is known about some of the keyframes, after the end of the stream."""
+        """Return what is known about some of the keyframes, after the end of the stream.
+
+        They must be `rectified` with the `readouts`.
+        """
         some = copy(self)
+        if readouts := self.readouts:
+            some.features = corrected_features(self.features, readouts)
+            some._places = [replace(place, readouts={}) for place in self._places]
+            some._smooth = SmoothedImages()
         some._take_over(keyframes)
         return some
 
@@ -224,10 +240,11 @@ class GrowingModels(PlaceMapper):
         *attempts, self._tried_join_at = state["tried"]
         self._attempts = Attempts(*attempts)
         some = select(keyframes, np.isin(keyframes.index, self.index))
-        self._places = [
-            self._with_turns(PlaceModel(self._model(some, rows, poses), *others), some)
-            for rows, poses, *others in state["places"]
-        ]
+        self._places, size = [], (keyframes.images.shape[2], keyframes.images.shape[1])
+        for rows, poses, flows, *others in state["places"]:
+            readouts = {image_id: Readout(flow, size) for image_id, flow in flows}
+            place = PlaceModel(self._model(some, rows, poses, readouts), *others)
+            self._places.append(self._with_turns(replace(place, readouts=readouts), some))
 
     # ------------------------------------------------------------------------------------------
 
@@ -261,9 +278,13 @@ class GrowingModels(PlaceMapper):
             return None
         if place.adjustment is not None:
             place.adjustment.apply(place.model)
-        model = self._model(keyframes, rows[left], place.T_camera_world[left])
+        readouts = {
+            now[i - 1] + 1: one for i, one in place.posed_readouts.items() if now[i - 1] >= 0
+        }
+        model = self._model(keyframes, rows[left], place.T_camera_world[left], readouts)
         refined_at = min(place.refined_at, int(left.sum()))
         moved = replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
+        moved.readouts = readouts
         return self._with_turns(moved, keyframes)
 
     def _register(self, keyframes: Keyframes, row: int) -> bool:
@@ -291,8 +312,9 @@ class GrowingModels(PlaceMapper):
         if count >= (1 + MEANWHILE) * place.refined_at:
             self._apply_adjustment(place, keyframes, row - 1)
         closed = False
+        self._expect(place, pairs, row)
         self._follow_zoom(place, keyframes, pairs, row)
-        xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
+        xy, camera = self._features(place, row)[row].xy, self._lenses.of(keyframes)[row]
         if loop := drifted_loop(place.model, keyframes, row, pairs, xy, camera, seed=self._seed):
             closed = self._close(place, keyframes, loop, row)
             if not closed:
@@ -321,6 +343,8 @@ class GrowingModels(PlaceMapper):
         elif young:
             place.refined_at = count
             place.settle(refine_intrinsics=self._refines)
+            if self._finds_rolling_shutter(place, keyframes):
+                self._lenses.update(place.model)
         elif closed or outdated or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
         if self._exact and count <= SMALL:
@@ -427,13 +451,19 @@ class GrowingModels(PlaceMapper):
         if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
             return None
         self._converge(place, keyframes)
+        self._finds_rolling_shutter(place, keyframes)
         return place
 
+    def _finds_rolling_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
+        may_roll = self._may_roll and not keyframes.names
+        return may_roll and place.find_rolling_shutter(refine_intrinsics=self._refines)
+
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        found = self._finds_rolling_shutter(place, keyframes)
         lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
         # Places share their cameras.
         fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []
-        if repair_beginning(place, pairs_until(self.pairs, row), lenses, fisheyes, mapped):
+        if repair_beginning(place, pairs_until(self.pairs, row), lenses, fisheyes, mapped) or found:
             self._lenses.update(place.model)
 
     def _extend_back(self, place: PlaceModel, keyframes: Keyframes, row: int, turns: int) -> None:
@@ -474,7 +504,9 @@ class GrowingModels(PlaceMapper):
         merged = merged_poses(larger, smaller, pairs, mapper_of, self._seed)
         if merged is None:
             return None
-        both = PlaceModel(self._model(keyframes, *merged), len(merged[0]))
+        readouts = larger.posed_readouts | smaller.posed_readouts
+        model = self._model(keyframes, *merged, readouts)
+        both = PlaceModel(model, len(merged[0]), readouts=readouts)
         both.bent, both.judged_at = larger.bent, larger.judged_at
         both.centered_at, both.off_center_px = larger.centered_at, larger.off_center_px
         both.turned = larger.turned or smaller.turned

@@ -58,6 +58,9 @@ LEAST_ANGLE_DEG = 2.0
 """Triangulation angle that so many points must have if the camera turns on the spot."""
 ENOUGH_EXPLAINED = 0.5
 """Share of the matches that it is to explain."""
+NEARLY_ALL = 0.8
+"""Such a share from which the first focal length has not misled a model. Measured on 40 doubtful
+ones: no other helped, and the attempts stopped the place for 5 to 14 s."""
 AS_MANY = 0.1
 """Difference of such shares up to which the model with the smaller errors is the better one."""
 PATIENCE = 4
@@ -66,8 +69,7 @@ distant for points. Further attempts are less frequent."""
 LONGEST_WAIT = 8
 """Largest number of keyframes between two attempts."""
 MOST_REMAPPED = 40
-"""Total number of images of all attempts to map a place again, each of which takes 0.1 s. Where the
-images are at fault, as with a rolling shutter, no attempt helps."""
+"""Total number of images of all attempts to map a place again, each of which takes 0.1 s."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -92,12 +94,14 @@ class InitialModel:
         verdict, explained = agreement(posed, pairs), _explained_share(posed, pairs)
         possible = FOCAL_RATIOS[0] <= verdict.focal_px / verdict.side_px <= FOCAL_RATIOS[1]
         usual = possible and (known_lens or verdict.usual_lens)
+        # Another focal length does not remove what the correction of a rolling shutter leaves.
+        doubtful = (replace(verdict, bent_px=0) if place.readouts else verdict).doubtful
         return cls(
             place=place,
             explained=explained,
             error_px=verdict.error_px or np.inf,
             possible=possible,
-            convincing=usual and explained >= ENOUGH_EXPLAINED and not verdict.doubtful,
+            convincing=usual and explained >= ENOUGH_EXPLAINED and not doubtful,
         )
 
 
@@ -177,14 +181,19 @@ def repair_beginning(
     """
     rows, model = place.rows, place.model
     attempts = 0 if has_zoomed(model) else (MOST_REMAPPED - place.remapped) // len(rows)
-    if len(rows) > MOST_REMAPPED or (len(rows) >= ENOUGH and not has_barrel_distortion(model)):
+    zoomed = len(rows) < ENOUGH and has_zoomed(model)
+    if len(rows) > MOST_REMAPPED or not (zoomed or has_barrel_distortion(model)):
         fisheyes = []
     if not (attempts or fisheyes):
         return False
-    first = agreement(posed_features(model), pairs)
+    posed = posed_features(model)
+    first = agreement(posed, pairs)
     if not first.doubtful:
         return False
     own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
+    if first.usual_lens and not first.jumps and _explained_share(posed, own) >= NEARLY_ALL:
+        # The images are at fault, or the poses; other lenses to begin with lead to the same.
+        attempts = min(attempts, 0 if place.readouts or place.remapped else 1)
 
     def replaced(
         cameras: list[pycolmap.Camera], is_better: Callable[[PlaceModel, Agreement], bool]

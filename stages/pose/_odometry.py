@@ -29,6 +29,7 @@ from stages.pose._loops import twins_warning
 from stages.pose._mapping_options import MappingOptions
 from stages.pose._model_arrays import ModelArrays
 from stages.pose._places import select, with_largest
+from stages.pose._rolling_shutter import rectified
 from stages.pose._slow_zoom import zooms_slowly
 from stages.pose._structure import (
     GOOD_SHARE,
@@ -77,6 +78,9 @@ class OdometryOptions(MappingOptions):
         description="pass the place on each time that its number of keyframes has grown by this "
         "factor; 1: with every new keyframe",
     )
+    rolling_shutter: bool = Field(
+        True, description="correct a rolling shutter if the images show one"
+    )
     refine: bool = Field(
         False,
         description="refine the finished place as a whole, and make depth and surface again from "
@@ -90,7 +94,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 21
+    version = 22
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -123,6 +127,7 @@ class Odometry(StructureFromMotion[C]):
             exact=self.config.growth < EXACT,
             seed=context.seed,
             lens=self.config.lens,
+            rolling_shutter=self.config.rolling_shutter,
         )
 
     def process(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:
@@ -142,6 +147,9 @@ class Odometry(StructureFromMotion[C]):
         if self._models.twins and not twins:
             self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
+        if readouts := self._models.readouts:
+            shifts_px = [np.abs(one.shifts_px()).max() for one in readouts.values()]
+            self.measure("rolling_shutter_px", float(np.median(shifts_px)))
         if keyframes.growing:
             self._warn_without_place(keyframes)
             return self._views_so_far(keyframes)
@@ -152,7 +160,9 @@ class Odometry(StructureFromMotion[C]):
             keyframes.index[np.array(model.reg_image_ids()) - 1] for model in self._models.all
         ]
         views = None if self.config.refine else self._finished(keyframes)
-        return super().process(keyframes) if views is None else views
+        if views is not None:
+            return views
+        return super().process(rectified(keyframes, readouts))
 
     def _warn_without_place(self, keyframes: Keyframes) -> None:
         """Warn while there are many keyframes and no place, as of a camera that pans on a mount."""
@@ -279,6 +289,7 @@ class Odometry(StructureFromMotion[C]):
             normalize=False,
             undistorted=undistorted,
             arrays=arrays,
+            readouts=self._models.readouts,
         )
         self._passed_on, count = views.index, len(views.index)
         if exact or archived:
@@ -311,7 +322,8 @@ class Odometry(StructureFromMotion[C]):
         unchecked = keyframes.intrinsics is not None and kept
         if unchecked and with_better_intrinsics(copy(model), loss_scale_px(model)) is not None:
             return None
-        views = views_from(model, keyframes, scale="arbitrary", normalize=False)
+        readouts = self._models.readouts
+        views = views_from(model, keyframes, scale="arbitrary", normalize=False, readouts=readouts)
         self.measure("registered_share", len(views.index) / count)
         self._name_left_out(keyframes, np.isin(keyframes.index, views.index), np.zeros(count, bool))
         self._measure(model, views)

@@ -24,7 +24,9 @@ from stages.pose._matching import Pair
 from stages.pose._pair_selection import pairs_around, pairs_until
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._place_model import PlaceModel
+from stages.pose._readout import Readout
 from stages.pose._refinement import SmoothedImages, refine_observations
+from stages.pose._rolling_shutter import corrected_features, first_readout
 from stages.pose._turns import follow_turn, is_supported, restore_turns, turns_on_the_spot
 
 pycolmap = later("pycolmap")
@@ -34,6 +36,8 @@ __all__ = ["SMALL", "PlaceMapper"]
 UNNOTICED = 2
 """Number of keyframes before the first one found to zoom that get their own focal lengths too.
 Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
+FOLLOWED = 3
+"""Number of images whose readouts are fitted again after each new one."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
@@ -65,16 +69,32 @@ class PlaceMapper:
             restore_turns(place, self.pairs, partial(self._refine_observations, place, keyframes))
         return place
 
-    def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
-        """Return the model that the matches and these poses determine."""
-        database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
+    def _model(
+        self, keyframes: Keyframes, rows: Array, T_camera_world: Array, readouts: dict[int, Readout]
+    ) -> Any:
+        """Return the model that the matches, these poses and the readouts determine."""
+        features = corrected_features(self.features, readouts)
+        database = fill_database(features, self._lenses.of(keyframes), self.pairs)
         return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
+
+    def _expect(self, place: PlaceModel, pairs: list[Pair], row: int) -> None:
+        """With a rolling shutter, estimate the readout of a keyframe that is about to be added."""
+        if place.readouts:
+            found = first_readout(place.model, self.features[row].xy, pairs, row, self._seed)
+            place.readouts |= {row + 1: found} if found else {}
+
+    def _features(self, place: PlaceModel, row: int | None) -> list[Features]:
+        """Return all features, corrected around a keyframe; a model has its own keypoints."""
+        around = range(0) if row is None else range(row + 1 - NEAR, row + 2 + NEAR)
+        readouts = {i: place.readouts[i] for i in around if i in place.readouts}
+        return corrected_features(self.features, readouts)
 
     def _follow_zoom(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
     ) -> None:
         """Choose the camera of a new keyframe; where a zoom begins, also of those just before."""
-        follow = partial(self._lenses.follow_zoom, keyframes, self.features, pairs, row)
+        features = self._features(place, row)
+        follow = partial(self._lenses.follow_zoom, keyframes, features, pairs, row)
         if follow(place.model, newest=True):
             again = [one for one in place.rows[FIRST:].tolist() if row - UNNOTICED <= one < row]
             place.take_out(again)
@@ -93,9 +113,9 @@ class PlaceMapper:
     ) -> bool:
         """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
         pairs = pairs_around(self.pairs, earlier, row)
-        self._lenses.follow_zoom(
-            keyframes, self.features, pairs, earlier, place.model, likely=zooms
-        )
+        self._expect(place, pairs, earlier)
+        features = self._features(place, earlier)
+        self._lenses.follow_zoom(keyframes, features, pairs, earlier, place.model, likely=zooms)
         mapper = self._located(place, keyframes, pairs, earlier)
         if mapper is None:
             return False
@@ -113,6 +133,7 @@ class PlaceMapper:
         else:
             mapper.extend(row + 1, adjust=adjust)
             mapper.close()
+        place.follow_shutter(row + 1, FOLLOWED)
         if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
             self._lenses.update(place.model)
 
@@ -128,7 +149,7 @@ class PlaceMapper:
         Where few points are in view, more may match something else that looks the same. A pose
         that jumps there is found again, from the nearest keyframes alone.
         """
-        mapper = self._mapper(place, keyframes, pairs)
+        mapper = self._mapper(place, keyframes, pairs, row)
         if not mapper.locate(row + 1):
             mapper.close()
             return None
@@ -145,12 +166,15 @@ class PlaceMapper:
         pairs = [p for p in pairs if (p.i, p.j) not in distant]
         return self._located(place, keyframes, pairs, row)
 
-    def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
+    def _mapper(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int | None = None
+    ) -> Mapper:
+        """Return a mapper of a place; `row` is a keyframe that is to be added."""
         # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
         exact = self._exact or place.model.num_reg_images() > SMALL
         return Mapper(
             place.model,
-            fill_cache(self.features, self._lenses.of(keyframes), pairs),
+            fill_cache(self._features(place, row), self._lenses.of(keyframes), pairs),
             seed=self._seed,
             refine_intrinsics=self._refines,
             loss_scale_px=place.loss_scale_px if exact else None,
@@ -185,7 +209,7 @@ class PlaceMapper:
     def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
         radius = 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
         return refine_observations(
-            place.model, keyframes.images, place.refined, self._smooth, radius
+            place.model, keyframes.images, place.refined, self._smooth, radius, place.readouts
         )
 
     def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:

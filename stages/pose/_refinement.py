@@ -10,7 +10,8 @@ The warp between two patches starts from the poses, with the surface facing the 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
@@ -19,6 +20,7 @@ from pipeline.contract import Array
 from pipeline.errors import later
 from stages.pose._model_arrays import observations_of
 from stages.pose._patch_alignment import RADIUS_PX, align
+from stages.pose._readout import Readout
 from stages.pose._threads import in_threads
 
 pycolmap = later("pycolmap")
@@ -99,6 +101,7 @@ def refine_observations(
     refined: dict[int, Array] | None = None,
     smooth: SmoothedImages | None = None,
     radius_px: int = RADIUS_PX,
+    readouts: Mapping[int, Readout] | None = None,
 ) -> float:
     """Move the observations of a model to where their patches match best.
 
@@ -110,6 +113,7 @@ def refine_observations(
             refined before stays. None: everything is refined.
         smooth: Images that were needed for an earlier model.
         radius_px: Radius of the patches.
+        readouts: Those by which the keypoints are corrected, by image id.
 
     Returns:
         Share of the observations that could be aligned.
@@ -124,12 +128,15 @@ def refine_observations(
     ids = [views[v].image_id for v in needed.tolist()]
     smooth = smooth or SmoothedImages()
     at = smooth.rows(ids, images)[image]
+    rolling = [(readouts or {}).get(image_id) for image_id in ids]
+    seen = replace(seen, xy=_mapped(Readout.recorded, rolling, image, seen.xy))
     xy, aligned = seen.xy.copy(), np.zeros(len(seen.point), bool)
     starts = np.searchsorted(seen.point, np.arange(0, seen.point[-1] + 1, POINTS_AT_ONCE))
     parts = [slice(*ends) for ends in zip(starts, [*starts[1:], len(seen.point)], strict=True)]
     found = in_threads(lambda rows: _aligned(seen, rows, smooth.gray, at[rows], radius_px), parts)
     for rows, (moved, good) in zip(parts, found, strict=True):
         xy[rows], aligned[rows] = moved, good
+    xy = _mapped(Readout.corrected, rolling, image, xy)
     if refined is not None:
         for view in views:
             if view.image_id not in refined:
@@ -147,6 +154,20 @@ def smoothed(image: Array, out: Array | None = None) -> Array:
     """Return an RGB image as gray values without noise and aliasing, float32 [H, W]."""
     gray = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY).astype(np.float32)
     return cv2.GaussianBlur(gray, (0, 0), BLUR_PX, dst=out)
+
+
+def _mapped(
+    function: Callable[[Readout, Array], Array],
+    readouts: list[Readout | None],
+    image: Array,
+    xy: Array,
+) -> Array:
+    """Return pixels [N, 2] after a function of the readout of their image, int [N], if any."""
+    xy = xy.copy()
+    for n, readout in enumerate(readouts):
+        if readout is not None:
+            xy[image == n] = function(readout, xy[image == n])
+    return xy
 
 
 def _observations(

@@ -1,11 +1,12 @@
-"""Resampling of images as a pinhole camera would have taken them."""
+"""Resampling of images as a pinhole camera with a global shutter would have taken them."""
 
 from __future__ import annotations
 
 import zlib
 from collections import defaultdict
+from collections.abc import Mapping
 from copy import copy
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 import cv2
 import numpy as np
@@ -13,13 +14,16 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from pipeline.shared_memory import GrowingStack
+from stages.pose._readout import Readout
 
 pycolmap = later("pycolmap")
 
-__all__ = ["UndistortedKeyframes", "Undistortion", "pinhole"]
+__all__ = ["RESAMPLED", "Resampling", "UndistortedKeyframes", "Undistortion", "pinhole"]
 
 NEGLIGIBLE_PX = 0.1
 """Distortion at the corners up to which images stay as they are."""
+SAME_READOUT_PX = 0.25
+"""Change of a readout at the corners up to which an image is not resampled again."""
 
 
 def pinhole(camera: pycolmap.Camera) -> Array:
@@ -27,37 +31,22 @@ def pinhole(camera: pycolmap.Camera) -> Array:
     return np.asarray(camera.calibration_matrix(), np.float64)
 
 
-class Undistortion:
-    """Resampling of the images of one camera; focal length and center stay the same."""
+class Resampling:
+    """Moves the pixels of images, and of what belongs to them."""
 
-    def __init__(self, camera: pycolmap.Camera) -> None:
-        """Take the lens of a camera as it is now."""
-        self._camera = copy(camera)
-        width, height = camera.width, camera.height
-        corners = np.array([[0, 0], [width, 0], [0, height], [width, height]], np.float64)
-        self._shift_px = self._distorted(corners) - corners
-        self.negligible = bool(np.abs(self._shift_px).max() < NEGLIGIBLE_PX)
-        """Whether images stay as they are."""
+    def __init__(self, source: Array | None) -> None:
+        """Take the position in the given image of each pixel, float32 [H, W, 2]; None: its own.
 
-    def resembles(self, other: Undistortion) -> bool:
-        """Return whether the difference to the images of another one is negligible."""
-        return bool(np.abs(self._shift_px - other._shift_px).max() < NEGLIGIBLE_PX)
+        As for OpenCV, pixel centers are at integers.
+        """
+        self._source = source
 
-    @cached_property
-    def _source(self) -> Array | None:
-        """Position in the given image of each pixel, float32 [H, W, 2]; None for no distortion."""
-        if self.negligible:
-            return None
-        width, height = self._camera.width, self._camera.height
-        pixels = np.stack(np.meshgrid(np.arange(width) + 0.5, np.arange(height) + 0.5), -1)
-        source = self._distorted(pixels.reshape(-1, 2)).reshape(height, width, 2)
-        # NaN where there is no solution: treated as outside and filled by the border mode.
-        return np.nan_to_num(source - 0.5, nan=-1).astype(np.float32)
-
-    def _distorted(self, xy: Array) -> Array:
-        K, (u, v) = pinhole(self._camera), xy.T
-        rays = np.stack([(u - K[0, 2]) / K[0, 0], (v - K[1, 2]) / K[1, 1], np.ones_like(u)], -1)
-        return np.asarray(self._camera.img_from_cam(rays))
+    def through(self, readout: Readout | None) -> Resampling:
+        """Return the same for an image whose rolling shutter is to be corrected as well."""
+        if readout is None:
+            return self
+        source = _pixels(*readout.size) if self._source is None else self._source + 0.5
+        return Resampling(readout.recorded(source) - 0.5)
 
     def image(self, image: Array) -> Array:
         """Return an image, interpolated; the border continues outside of it."""
@@ -88,29 +77,78 @@ class Undistortion:
         )  # fmt: skip
 
 
+class Undistortion:
+    """The lens of one camera; its focal length and center stay the same."""
+
+    def __init__(self, camera: pycolmap.Camera) -> None:
+        """Take the lens of a camera as it is now."""
+        self._camera = copy(camera)
+        width, height = camera.width, camera.height
+        corners = np.array([[0, 0], [width, 0], [0, height], [width, height]], np.float64)
+        self._shift_px = self._distorted(corners) - corners
+        self.negligible = bool(np.abs(self._shift_px).max() < NEGLIGIBLE_PX)
+        """Whether images stay as they are."""
+
+    def resembles(self, other: Undistortion) -> bool:
+        """Return whether the difference to the images of another one is negligible."""
+        return bool(np.abs(self._shift_px - other._shift_px).max() < NEGLIGIBLE_PX)
+
+    @cached_property
+    def resampling(self) -> Resampling:
+        """What removes the distortion."""
+        if self.negligible:
+            return Resampling(None)
+        pixels = _pixels(self._camera.width, self._camera.height).astype(np.float64)
+        source = self._distorted(pixels.reshape(-1, 2)).reshape(pixels.shape)
+        # NaN where there is no solution: treated as outside and filled by the border mode.
+        return Resampling(np.nan_to_num(source - 0.5, nan=-1).astype(np.float32))
+
+    def _distorted(self, xy: Array) -> Array:
+        K, (u, v) = pinhole(self._camera), xy.T
+        rays = np.stack([(u - K[0, 2]) / K[0, 0], (v - K[1, 2]) / K[1, 1], np.ones_like(u)], -1)
+        return np.asarray(self._camera.img_from_cam(rays))
+
+
+@lru_cache(maxsize=1)
+def _pixels(width: int, height: int) -> Array:
+    """Return the centers of all pixels, float32 [H, W, 2]."""
+    return np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1, dtype=np.float32) + 0.5
+
+
 RESAMPLED = {
-    "images": Undistortion.image,
+    "images": Resampling.image,
     # Rectified pairs share the left camera.
-    "right": Undistortion.image,
-    "depth": Undistortion.measured,
-    "masks": Undistortion.mask,
-    "classes": Undistortion.classes,
+    "right": Resampling.image,
+    "depth": Resampling.measured,
+    "masks": Resampling.mask,
+    "classes": Resampling.classes,
 }
 """Fields of `Keyframes` with a value for each pixel, and how they are resampled."""
 
 
 class UndistortedKeyframes:
-    """Resamples the keyframes of a growing place: each once, as long as its lens stays the same."""
+    """Resamples the keyframes of a growing place: again only if a lens or readout has changed."""
 
     def __init__(self) -> None:
         """Start without keyframes."""
         self._lenses: dict[int, Undistortion] = {}
+        self._readouts: dict[int, Readout] = {}
+        """By source index."""
         self._stacks: dict[str, GrowingStack] = defaultdict(GrowingStack)
 
     def of(
-        self, keyframes: Keyframes, rows: list[int], cameras: list[pycolmap.Camera]
+        self,
+        keyframes: Keyframes,
+        rows: list[int],
+        cameras: list[pycolmap.Camera],
+        readouts: Mapping[int, Readout] | None = None,
     ) -> dict[str, Array]:
-        """Return those `RESAMPLED` fields that exist, for some keyframes with these cameras."""
+        """Return those `RESAMPLED` fields that exist, for some keyframes with these cameras.
+
+        `readouts` are by image id, which is the row plus 1.
+        """
+        new = {int(keyframes.index[i - 1]): one for i, one in (readouts or {}).items()}
+        self._readouts = {i: _kept(self._readouts.get(i), one) for i, one in new.items()}
         before = self._lenses
         self._lenses = {}
         for number, camera in {camera.camera_id: camera for camera in cameras}.items():
@@ -120,7 +158,8 @@ class UndistortedKeyframes:
         fields = {name: getattr(keyframes, name) for name in RESAMPLED}
         fields = {name: values for name, values in fields.items() if values is not None}
         lenses = [self._lenses[camera.camera_id] for camera in cameras]
-        if len(rows) == len(keyframes.index) and all(lens.negligible for lens in lenses):
+        unchanged = not self._readouts and all(lens.negligible for lens in lenses)
+        if unchanged and len(rows) == len(keyframes.index):
             self._stacks.clear()
             return fields
         return {name: self._stacked(keyframes, name, rows, lenses) for name in fields}
@@ -131,5 +170,18 @@ class UndistortedKeyframes:
         values = getattr(keyframes, name)
         # The mask of a keyframe changes when an overlay is found later.
         contents = [zlib.crc32(np.packbits(values[row])) if name == "masks" else 0 for row in rows]
-        keys = list(zip(lenses, rows, keyframes.index[rows].tolist(), contents, strict=True))
-        return self._stacks[name].of(keys, lambda key: RESAMPLED[name](key[0], values[key[1]]))
+        index = keyframes.index[rows].tolist()
+        keys = zip(lenses, map(self._readouts.get, index), rows, index, contents, strict=True)
+
+        def resampled(key: tuple[Undistortion, Readout | None, int, int, int]) -> Array:
+            lens, readout, row, *_ = key
+            return RESAMPLED[name](lens.resampling.through(readout), values[row])
+
+        return self._stacks[name].of(list(keys), resampled)
+
+
+def _kept(old: Readout | None, new: Readout) -> Readout:
+    """Return the old readout of an image if the new one hardly differs, else the new one."""
+    if old is None or np.abs(old.shifts_px() - new.shifts_px()).max() > SAME_READOUT_PX:
+        return new
+    return old

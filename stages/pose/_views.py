@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Literal
 
 import numpy as np
@@ -11,6 +12,7 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert, upright
 from stages.pose._fisheye import is_fisheye
 from stages.pose._model_arrays import ModelArrays, poses_of
+from stages.pose._readout import Readout
 from stages.pose._undistortion import UndistortedKeyframes, pinhole
 
 pycolmap = later("pycolmap")
@@ -30,6 +32,7 @@ def views_from(
     candidates: int | None = None,
     undistorted: UndistortedKeyframes | None = None,
     arrays: ModelArrays | None = None,
+    readouts: Mapping[int, Readout] | None = None,
 ) -> Views:
     """Return the registered keyframes and sparse points; image id i + 1 is keyframe i.
 
@@ -37,7 +40,7 @@ def views_from(
     down, as estimated from the cameras; its origin is the median sparse point and its unit the
     median depth (z) of the sparse points in the views that observe them. `undistorted` holds the
     images of the earlier states of a growing place. `arrays` are those of the model, if they were
-    read already.
+    read already, and `readouts` those by which its keypoints are corrected.
     """
     images = sorted(
         (model.images[i] for i in model.reg_image_ids()), key=lambda image: image.image_id
@@ -56,7 +59,7 @@ def views_from(
     if normalize:
         poses, xyz = _normalized(poses, xyz, point, view)
     undistorted = undistorted or UndistortedKeyframes()
-    pixels = undistorted.of(keyframes, rows, [image.camera for image in images])
+    pixels = undistorted.of(keyframes, rows, [image.camera for image in images], readouts)
     return Views(
         **pixels,
         pts_ns=keyframes.pts_ns[rows],
@@ -88,11 +91,9 @@ def _observations(arrays: ModelArrays, images: list[pycolmap.Image]) -> tuple[Ar
             rays = np.asarray(camera.cam_from_img(xy[rows]))[:, :2]
             K = pinhole(camera)
             xy[rows] = rays * [K[0, 0], K[1, 1]] + K[:2, 2]
-            # Undistorted images lack the border of those of a wide lens.
-            outside = (xy < 0) | (xy > (camera.width, camera.height))
-            xy[rows & outside.any(axis=1)] = np.nan
-    # Strong distortion also has no inverse near the corners: drop those observations.
-    known = np.isfinite(xy[:, 0] + xy[:, 1])
+    # Corrected images lack some of the border. Strong distortion also has no inverse there: NaN.
+    (u, v), camera = xy.T, images[0].camera
+    known = (u >= 0) & (v >= 0) & (u <= camera.width) & (v <= camera.height)
     xy = xy.astype(np.float32).compress(known, axis=0)
     return point[known].astype(np.int32), view[known].astype(np.int32), xy
 

@@ -203,7 +203,7 @@ def test_depth_is_straightened_by_the_pose_step() -> None:
         model="SIMPLE_RADIAL", width=640, height=480, params=[500, 320, 240, 0.1], camera_id=1
     )
     image, gray = ramp(480, 640)
-    lens = Undistortion(camera)
+    lens = Undistortion(camera).resampling
     depth, straight = lens.measured(gray), lens.image(image)[..., 0]
     assert np.abs(straight - gray).max() > 3
     assert np.nanmax(np.abs(depth - straight)) < 1.5
@@ -212,7 +212,7 @@ def test_depth_is_straightened_by_the_pose_step() -> None:
     inward = pycolmap.Camera(
         model="SIMPLE_RADIAL", width=640, height=480, params=[500, 320, 240, -0.1], camera_id=1
     )
-    outside = Undistortion(inward).measured(gray)
+    outside = Undistortion(inward).resampling.measured(gray)
     assert np.isfinite(outside[200:280, 280:360]).all()
     assert np.isnan(depth).sum() + np.isnan(outside).sum() > 0
 

@@ -67,3 +67,11 @@ def test_one_that_is_ruled_out_is_suggested(wide: Film) -> None:
 def test_something_large_that_moves_is_not_taken_for_one() -> None:
     case = next(one for one in agreement.passing(2) if one.name == "back-2")
     assert not agreement.result_of(case, live=True).wrong
+
+
+@pytest.mark.slow
+def test_a_mild_one_is_not_taken_for_a_rolling_shutter() -> None:
+    images, truth = fisheye_film(agreement.PATHS["turn"], 2, fov_deg=70, width=480)
+    views = opened([]).process(until(keyframes(images), len(truth)))
+    assert isinstance(views, Views)
+    assert trajectory_error(views.T_world_camera, truth.T_world_camera).percent < 0.2

@@ -12,7 +12,6 @@ from stages.pose import _growing_models
 from stages.pose._doubts import Doubts
 from stages.pose._fisheye import is_fisheye
 from stages.pose._growing_models import GrowingModels
-from stages.pose._initialization import MOST_REMAPPED
 from stages.pose._model_arrays import ModelArrays
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, keyframes_of
@@ -49,28 +48,24 @@ def test_a_wrong_beginning_is_mapped_again(walk: Truth) -> None:
 
 
 @pytest.mark.slow
-def test_a_rolling_shutter_is_no_zoom_and_is_not_mapped_again_for_ever(
+def test_images_that_no_model_fits_are_no_zoom_and_are_mapped_again_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     moves = [Segment("truck-right", 1.5), Segment("handheld", 0.5, 2), Segment("truck-left", 1.5)]
     truth = film(moves, 1, width=320, height=180, fps=48 * FPS, jitter=3)
     shown, first_model = keyframes(np.array(rolled(truth, 48, 1))), _growing_models.first_model
     events: list[Event] = []
-    stage, sizes, fisheyes = opened(events), list[int](), list[int]()
+    stage, fisheye = opened(events, rolling_shutter=False), list[bool]()
     state(stage, until(shown, 6))
 
     def counted(database, *args, **options):
-        place = first_model(database, *args, **options)
-        (fisheyes if is_fisheye(database.read_camera(1)) else sizes).append(
-            len(place.rows) if place else 0
-        )
-        return place
+        fisheye.append(is_fisheye(database.read_camera(1)))
+        return first_model(database, *args, **options)
 
     monkeypatch.setattr(_growing_models, "first_model", counted)
     assert len(np.unique(grown(stage, shown).intrinsics[:, 0, 0])) == 1
     assert any("not reliable" in text for text in warnings(events))
-    assert 0 < sum(sizes) <= MOST_REMAPPED
-    assert 0 < len(fisheyes) <= 2
+    assert fisheye == [False]
 
 
 @pytest.mark.slow

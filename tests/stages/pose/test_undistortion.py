@@ -27,7 +27,7 @@ def test_only_what_changed_is_resampled(monkeypatch: pytest.MonkeyPatch) -> None
         calls.clear()
         given = replace(keyframes(images), masks=masks.copy())
         found = undistorted.of(given, rows, [camera(radial)] * len(rows))
-        count, lens = len(calls), Undistortion(camera(like))
+        count, lens = len(calls), Undistortion(camera(like)).resampling
         assert np.array_equal(found["images"], [lens.image(images[row]) for row in rows])
         assert np.array_equal(found["masks"], [lens.mask(masks[row]) for row in rows])
         return count

@@ -1,0 +1,43 @@
+"""Films through a rolling shutter, resampled from those of a global one with their true depth."""
+
+from dataclasses import replace
+
+import cv2
+import numpy as np
+from scipy.spatial.transform import Rotation
+
+from tests.support.scenes.paths import TREMOR_RAD, tremor
+from tests.support.scenes.staged import Staged
+
+READOUT_S = 0.025
+"""Time from the first to the last line, as of a webcam."""
+COLUMNS = 160
+"""Width at which the motion of the pixels is computed."""
+
+
+def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_S) -> np.ndarray:
+    """Return the image of frame i as if its lines had been exposed one after the other.
+
+    The camera turns and moves as between the frames before and after it.
+    """
+    camera, depth, T = film.camera(i, COLUMNS), film.depth(i, COLUMNS), film.T_world_camera
+    a, b = max(i - 1, 0), min(i + 1, len(film) - 1)
+    turn = Rotation.from_matrix(T[a, :3, :3].T @ T[b, :3, :3]).as_rotvec()
+    step = T[i, :3, :3].T @ (T[b, :3, 3] - T[a, :3, 3])
+    v, u = np.indices(depth.shape) + 0.5
+    ray = np.stack([u, v, np.ones_like(u)], axis=-1) @ np.linalg.inv(camera.K).T
+    share = (v / len(depth) - 0.5) * readout_s * 1e9 / (film.pts_ns[b] - film.pts_ns[a])
+    near = np.nan_to_num(1 / depth)[..., None]
+    seen = ray + share[..., None] * (np.cross(turn, ray) + near * step)
+    flow = (seen[..., :2] / seen[..., 2:] - ray[..., :2]) * film.camera(i).focal_px
+    pixels = np.stack(np.meshgrid(np.arange(film.width), np.arange(film.height)), axis=-1)
+    source = (pixels + cv2.resize(flow, (film.width, film.height))).astype(np.float32)
+    return cv2.remap(image, source, None, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
+
+
+def unsteady(film: Staged, jitter: float, seed: int = 0) -> Staged:
+    """Return a film of 30 fps whose camera also turns by so many times the usual tremor."""
+    turns = Rotation.from_rotvec(jitter * TREMOR_RAD * tremor(len(film), 30, 3, (0.3, 1.6), seed))
+    T = film.T_world_camera.copy()
+    T[:, :3, :3] = T[:, :3, :3] @ turns.as_matrix()
+    return replace(film, path=replace(film.path, T_world_camera=T))
