@@ -21,6 +21,7 @@ from stages.pose._model_arrays import poses_of
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "LIKELY_FOCAL",
     "determines_focal_length",
     "field_of_view_deg",
     "focal_share",

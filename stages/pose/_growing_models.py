@@ -443,7 +443,13 @@ class GrowingModels(PlaceMapper):
         return self._attempts.best_of(found)
 
     def _mapped(
-        self, keyframes: Keyframes, pairs: list[Pair], rows: range, cameras: list[Any]
+        self,
+        keyframes: Keyframes,
+        pairs: list[Pair],
+        rows: range,
+        cameras: list[Any],
+        *,
+        may_roll: bool = True,
     ) -> PlaceModel | None:
         """Return an adjusted model of some pairs; None if it lacks several of some keyframes."""
         database = fill_database(self.features, cameras, pairs)
@@ -451,7 +457,8 @@ class GrowingModels(PlaceMapper):
         if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
             return None
         self._converge(place, keyframes)
-        self._finds_rolling_shutter(place, keyframes)
+        if may_roll:
+            self._finds_rolling_shutter(place, keyframes)
         return place
 
     def _finds_rolling_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
@@ -460,7 +467,9 @@ class GrowingModels(PlaceMapper):
 
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
         found = self._finds_rolling_shutter(place, keyframes)
-        lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
+        lenses = self._lenses.alternatives(keyframes)
+        # Models are compared with the same kind of shutter.
+        mapped = partial(self._mapped, keyframes, may_roll=bool(place.readouts))
         # Places share their cameras.
         fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []
         if repair_beginning(place, pairs_until(self.pairs, row), lenses, fisheyes, mapped) or found:

@@ -22,7 +22,7 @@ from stages._geometry.transforms import invert
 from stages.pose._agreement import Agreement, PosedFeatures, agreement, posed_features
 from stages.pose._features import Features
 from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
-from stages.pose._focal_length import has_diverged
+from stages.pose._focal_length import LIKELY_FOCAL, focal_share, has_diverged
 from stages.pose._lenses import has_zoomed
 from stages.pose._mapping import FOCAL_RATIOS, MIN_ANGLE_DEG, map_incrementally
 from stages.pose._matching import Pair
@@ -59,8 +59,8 @@ LEAST_ANGLE_DEG = 2.0
 ENOUGH_EXPLAINED = 0.5
 """Share of the matches that it is to explain."""
 NEARLY_ALL = 0.8
-"""Such a share from which the first focal length has not misled a model. Measured on 40 doubtful
-ones: no other helped, and the attempts stopped the place for 5 to 14 s."""
+"""Such a share from which the first focal length has not misled a model with a likely lens.
+Measured on 30 doubtful ones: no other helped, and the attempts stopped the place for 5 to 14 s."""
 AS_MANY = 0.1
 """Difference of such shares up to which the model with the smaller errors is the better one."""
 PATIENCE = 4
@@ -191,7 +191,8 @@ def repair_beginning(
     if not first.doubtful:
         return False
     own = [pair for pair in pairs if pair.i in rows and pair.j in rows]
-    if first.usual_lens and not first.jumps and _explained_share(posed, own) >= NEARLY_ALL:
+    likely = LIKELY_FOCAL[0] <= focal_share(model) <= LIKELY_FOCAL[1]
+    if likely and not first.jumps and _explained_share(posed, own) >= NEARLY_ALL:
         # The images are at fault, or the poses; other lenses to begin with lead to the same.
         attempts = min(attempts, 0 if place.readouts or place.remapped else 1)
 
