@@ -61,6 +61,10 @@ SPREAD = 8
 """Number of keyframes, at least, that show whether the camera stands still."""
 MOST_MAPPED = 160
 """Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
+ROLLING_SHUTTER = (
+    "the camera has a rolling shutter; it is corrected, but lengths can be some percent off: move "
+    "the camera slowly, and do not turn it on the spot"
+)
 
 MOST_DEVIATION = 2e-3
 """Standard deviation of the focal length, as a share of it, up to which it counts as determined.
@@ -150,6 +154,7 @@ class Odometry(StructureFromMotion[C]):
         if readouts := self._models.readouts:
             shifts_px = [np.abs(one.shifts_px()).max() for one in readouts.values()]
             self.measure("rolling_shutter_px", float(np.median(shifts_px)))
+            self._check("shutter", lambda: ROLLING_SHUTTER)
         if keyframes.growing:
             self._warn_without_place(keyframes)
             return self._views_so_far(keyframes)

@@ -59,7 +59,9 @@ def test_lines_along_the_longer_side_are_shifted_by_their_time(size: tuple[int, 
 
 
 @pytest.mark.parametrize("refine", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_poses_and_images_are_corrected_to_the_end(shaken: Film, refine: bool) -> None:
+def test_poses_and_images_are_corrected_to_the_end_and_reported_once(
+    shaken: Film, refine: bool
+) -> None:
     events: list[Event] = []
     stage = opened(events, refine=refine)
     shown, truth = shaken
@@ -67,7 +69,8 @@ def test_poses_and_images_are_corrected_to_the_end(shaken: Film, refine: bool) -
     views = state(stage, shown)
     assert np.array_equal(views.index, shown.index)
     assert_corrected(views, truth)
-    assert not warnings(events)
+    (text,) = warnings(events)
+    assert text.startswith("the camera has a rolling shutter")
     assert any(isinstance(one, Metric) and one.name == "rolling_shutter_px" for one in events)
 
 
@@ -76,7 +79,7 @@ def test_one_that_is_left_as_it_is_is_reported(shaken: Film) -> None:
     events: list[Event] = []
     views = grown(opened(events, rolling_shutter=False), shaken[0])
     assert error_percent(views, shaken[1]) > 0.8
-    assert any("rolling shutter" in text for text in warnings(events))
+    assert any("not reliable" in text for text in warnings(events))
 
 
 @pytest.mark.slow
