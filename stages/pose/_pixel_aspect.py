@@ -22,7 +22,7 @@ from stages.pose._window import LocalWindow
 
 pycolmap = later("pycolmap")
 
-__all__ = ["aspect_warning"]
+__all__ = ["aspect_warning", "with_two_focal_lengths"]
 
 LEAST_IMAGES, MOST_IMAGES = 10, 24
 """Range of the number of images that are examined."""
@@ -60,6 +60,17 @@ def aspect_warning(model: pycolmap.Reconstruction) -> str:
     )
 
 
+def with_two_focal_lengths(model: pycolmap.Reconstruction) -> pycolmap.Reconstruction:
+    """Return a copy of a model whose estimated cameras may have pixels that are not square."""
+    free, kinds = copy(model), pycolmap.CameraModelId
+    for camera in free.cameras.values():
+        if camera.extra_params_idxs():
+            focal, cx, cy, k = camera.params
+            camera.model = kinds.OPENCV_FISHEYE if is_fisheye(camera) else kinds.OPENCV
+            camera.params = [focal, focal, cx, cy, k, 0, 0, 0]
+    return free
+
+
 def _pixel_aspect(model: pycolmap.Reconstruction) -> float | None:
     """Return width / height of a pixel; None unless the images contradict square ones."""
     square = _sample(model)
@@ -67,12 +78,8 @@ def _pixel_aspect(model: pycolmap.Reconstruction) -> float | None:
         return None
     adjust = partial(solve, scale_px=loss_scale_px(square), refine_intrinsics=True)
     loss = adjust(square, steps=ROUGH_STEPS, converged=ROUGH)
-    free = copy(square)
+    free = with_two_focal_lengths(square)
     camera = free.cameras[free.image(min(free.reg_image_ids())).camera_id]
-    focal, cx, cy, k = camera.params
-    kinds = pycolmap.CameraModelId
-    camera.model = kinds.OPENCV_FISHEYE if is_fisheye(camera) else kinds.OPENCV
-    camera.params = [focal, focal, cx, cy, k, 0, 0, 0]
     if loss <= BETTER * adjust(free, steps=ROUGH_STEPS, converged=ROUGH):
         return None
     least = adjust(free, steps=STEPS)

@@ -23,6 +23,7 @@ from stages.pose._features import Features
 from stages.pose._focal_length import keeps_focal_length
 from stages.pose._matching import Pair
 from stages.pose._model_arrays import ModelArrays, poses_of
+from stages.pose._pixel_aspect import with_two_focal_lengths
 from stages.pose._readout import Readout
 from stages.pose._undistortion import RESAMPLED, Resampling, pinhole
 
@@ -90,7 +91,12 @@ def with_readouts(model: pycolmap.Reconstruction, *, refine_intrinsics: bool) ->
     # Readouts also absorb some of what a fisheye leaves.
     likely = quick < LIKELY and not (barrel or after.bent)
     explains = likely or after.bent_px < CERTAIN * before_px
-    return (other, readouts) if explains and readouts and _keeps_points(other, model) else None
+    if not (explains and readouts and _keeps_points(other, model)):
+        return None
+    # They absorb pixels that are not square as well.
+    squeezed = with_two_focal_lengths(model)
+    _solve(squeezed, loss_scale_px(squeezed), lens=(lens[0], False))
+    return (other, readouts) if after.bent_px < _agreement(squeezed).bent_px else None
 
 
 def fit_readouts(

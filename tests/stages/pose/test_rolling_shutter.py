@@ -75,6 +75,12 @@ def test_poses_and_images_are_corrected_to_the_end_and_reported_once(
 
 
 @pytest.mark.slow
+def test_with_given_intrinsics(shaken: Film) -> None:
+    shown, truth = shaken
+    assert error_percent(grown(opened([]), replace(shown, intrinsics=truth.K)), truth) < 0.4
+
+
+@pytest.mark.slow
 def test_one_that_is_left_as_it_is_is_reported(shaken: Film) -> None:
     events: list[Event] = []
     views = grown(opened(events, rolling_shutter=False), shaken[0])
