@@ -171,6 +171,8 @@ def _adjusted(model: pycolmap.Reconstruction, lens: _Lens) -> Corrected:
     for done in range(ROUNDS):
         scale_px = LENIENCY * loss_scale_px(model)
         before = _solve(model, scale_px, 0 if done else STEPS, lens=lens)
+        if not model.num_points3D():
+            break
         other, others = copy(model), dict(readouts)
         _joint_step(other, others, lens, scale_px)
         loss = _solve(other, scale_px, lens=lens)

@@ -7,6 +7,7 @@ import pytest
 
 from benchmarks import agreement
 from pipeline.contract import Event, Keyframes, Metric, Views
+from stages.pose import _rolling_shutter
 from stages.pose._places import select
 from stages.pose._readout import Readout
 from tests.stages.pose.test_loops import until
@@ -72,6 +73,21 @@ def test_poses_and_images_are_corrected_to_the_end_and_reported_once(
     (text,) = warnings(events)
     assert text.startswith("the camera has a rolling shutter")
     assert any(isinstance(one, Metric) and one.name == "rolling_shutter_px" for one in events)
+
+
+@pytest.mark.slow
+def test_a_beginning_that_loses_its_points_is_not_corrected(
+    shaken: Film, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That happens after a turn on the spot, when a distortion that was estimated is cleared."""
+    stage = opened([], rolling_shutter=False)
+    state(stage, until(shaken[0], 7))
+    assert (model := stage._models.here) is not None
+    assert _rolling_shutter.with_readouts(model, refine_intrinsics=True)
+    monkeypatch.setattr(
+        _rolling_shutter, "clear_distortion", type(model).delete_all_points2D_and_points3D
+    )
+    assert _rolling_shutter.with_readouts(model, refine_intrinsics=True) is None
 
 
 @pytest.mark.slow
