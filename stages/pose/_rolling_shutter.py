@@ -37,7 +37,7 @@ _Lens = tuple[bool, bool]
 
 PROMISING, LIKELY = 0.9, 0.7
 """Shares of the systematic residuals after a fit to fixed points below which the whole correction
-is tried, and below which it counts if the model is no longer bent. Measured: 0.6 and 0.68 on two
+is tried, and below which it counts if the model is no longer bent. Measured: 0.5 and 0.64 on two
 real clips; mostly above 0.75 with a slow zoom or something large that moves."""
 CERTAIN = 0.28
 """Share after the whole correction below which it counts anyway. Measured on rendered films: mostly

@@ -82,7 +82,8 @@ def test_a_beginning_that_loses_its_points_is_not_corrected(
     """That happens after a turn on the spot, when a distortion that was estimated is cleared."""
     stage = opened([], rolling_shutter=False)
     state(stage, until(shaken[0], 7))
-    assert (model := stage._models.here) is not None
+    model = stage._models.here
+    assert model is not None
     assert _rolling_shutter.with_readouts(model, refine_intrinsics=True)
     monkeypatch.setattr(
         _rolling_shutter, "clear_distortion", type(model).delete_all_points2D_and_points3D
