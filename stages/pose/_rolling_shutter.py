@@ -39,9 +39,11 @@ PROMISING, LIKELY = 0.9, 0.7
 """Shares of the systematic residuals after a fit to fixed points below which the whole correction
 is tried, and below which it counts if the model is no longer bent. Measured: 0.5 and 0.64 on two
 real clips; mostly above 0.75 with a slow zoom or something large that moves."""
-CERTAIN = 0.28
+CERTAIN = 0.27
 """Share after the whole correction below which it counts anyway. Measured on rendered films: mostly
-0.03 to 0.28; with other faults, at least 0.29."""
+0.03 to 0.27; with other faults, at least 0.28."""
+FEW = 6
+"""Number of images up to which only a likely one is tried: readouts also absorb a wrong start."""
 LEAST_POINTS, REWEIGHTINGS = 30, 4
 """Number of points that determine the readout of an image, and of iterations of its robust fit."""
 UNCORRECTED_PX = 12.0
@@ -79,7 +81,7 @@ def with_readouts(model: pycolmap.Reconstruction, *, refine_intrinsics: bool) ->
     fit_readouts(other, {}, other.reg_image_ids())
     _solve(other, loss_scale_px(other), lens=(refine_intrinsics, False))
     quick = _agreement(other).bent_px / before_px
-    if quick > PROMISING:
+    if quick > (PROMISING if model.num_reg_images() > FEW else LIKELY):
         return None
     other, barrel = copy(model), min(distortion_of(model), default=0) < APPARENT_BARREL
     if refine_intrinsics and not barrel:

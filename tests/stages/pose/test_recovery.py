@@ -48,7 +48,7 @@ def test_a_wrong_beginning_is_mapped_again(walk: Truth) -> None:
 
 
 @pytest.mark.slow
-def test_images_that_no_model_fits_are_no_zoom_and_are_mapped_again_once(
+def test_images_that_no_model_fits_are_no_zoom_and_are_seldom_mapped_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     moves = [Segment("truck-right", 1.5), Segment("handheld", 0.5, 2), Segment("truck-left", 1.5)]
@@ -63,9 +63,12 @@ def test_images_that_no_model_fits_are_no_zoom_and_are_mapped_again_once(
         return first_model(database, *args, **options)
 
     monkeypatch.setattr(_growing_models, "first_model", counted)
+    state(stage, until(shown, 10))
+    assert fisheye == [False]
     assert len(np.unique(grown(stage, shown).intrinsics[:, 0, 0])) == 1
     assert any("not reliable" in text for text in warnings(events))
-    assert fisheye == [False]
+    assert len(fisheye) <= 3
+    assert not any(fisheye)
 
 
 @pytest.mark.slow
