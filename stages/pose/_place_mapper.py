@@ -36,8 +36,6 @@ __all__ = ["SMALL", "PlaceMapper"]
 UNNOTICED = 2
 """Number of keyframes before the first one found to zoom that get their own focal lengths too.
 Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
-FOLLOWED = 3
-"""Number of images whose readouts are fitted again after each new one."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
@@ -133,7 +131,7 @@ class PlaceMapper:
         else:
             mapper.extend(row + 1, adjust=adjust)
             mapper.close()
-        place.follow_shutter(row + 1, FOLLOWED)
+        place.follow_shutter(row + 1)
         if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
             self._lenses.update(place.model)
 

@@ -42,6 +42,8 @@ EVER_BENT = 0.004
 0.003, with a focal length 0.4 % too short."""
 CENTERED = 16
 """Number of images from which an examination of the principal point is the last."""
+FOLLOWED = 3
+"""Number of images whose readouts are fitted again after each new one."""
 SETTLING = 7
 """Maximum number of iterations after each of the first keyframes."""
 
@@ -145,10 +147,10 @@ class PlaceModel:
         self.converge(ROUGHLY_CONVERGED, refine_intrinsics=refine_intrinsics)
         return True
 
-    def follow_shutter(self, image_id: int, count: int) -> None:
-        """With a rolling shutter, fit the readouts of so many images around one."""
+    def follow_shutter(self, image_id: int) -> None:
+        """With a rolling shutter, fit the readouts of the images around a new one."""
         if self.readouts:
-            fit_readouts(self.model, self.readouts, nearest_images(self.model, image_id, count))
+            fit_readouts(self.model, self.readouts, nearest_images(self.model, image_id, FOLLOWED))
 
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""
