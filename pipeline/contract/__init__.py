@@ -6,6 +6,7 @@ Must not know any runner or any model. Read `messages.py` first, then `stage.py`
 from pipeline.contract.encoder import Encoder, Query
 from pipeline.contract.events import Artifact, Event, Loss, Metric, Progress, Serving, Warn
 from pipeline.contract.messages import (
+    ADJACENT_WIDTH_PX,
     Actions,
     Array,
     DepthMaps,
@@ -33,6 +34,7 @@ from pipeline.contract.stage import Context, Options, Resources, Stage
 from pipeline.contract.viewer import Viewer
 
 __all__ = [
+    "ADJACENT_WIDTH_PX",
     "Actions",
     "Array",
     "Artifact",

@@ -26,6 +26,7 @@ import numpy as np
 import numpy.typing as npt
 
 __all__ = [
+    "ADJACENT_WIDTH_PX",
     "Actions",
     "Array",
     "DepthMaps",
@@ -51,6 +52,8 @@ Array = npt.NDArray[Any]
 
 SIZES = {"2": 2, "3": 3, "4": 4}
 ROWS = "*"
+ADJACENT_WIDTH_PX = 160
+"""Width of the previews in `Frames.adjacent`."""
 
 
 class Spec(NamedTuple):
@@ -207,6 +210,11 @@ class Frames(SensorData):
     """Number of the shot, from 0; it rises by 1 at every scene cut."""
     overlap: int = 0
     """Number of leading frames that are also in the previous clip of the shot."""
+    adjacent: Annotated[Array | None, Spec("uint8", "T 2 h w")] = None
+    """`DecodedFrame.luma(ADJACENT_WIDTH_PX)` of the frames of the source just before and after each
+    one, or its own where the shot has none. None if the sampler does not provide them."""
+    adjacent_ns: Annotated[Array | None, Spec("int64", "T 2")] = None
+    """Their presentation times, ns."""
 
     def __post_init__(self) -> None:
         Message.__post_init__(self)
@@ -414,6 +422,9 @@ class Keyframes(SensorData):
     None if nothing was labeled."""
     class_names: tuple[str, ...] = ()
     """Labels of what was detected, such as `chair`."""
+    velocity: Annotated[Array | None, Spec("float32", "K h w 2")] = None
+    """Image motion at the moment of each keyframe, px/s (x right, y down), in a grid of cells that
+    covers the image; 0 where it is unknown. None without `Frames.adjacent`."""
     growing: bool = False
     """Whether the stream goes on: a later message holds these keyframes and new ones."""
     full: bool = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -12,7 +12,7 @@ from pipeline.contract import Array, Frames, stack_known
 
 __all__ = ["ClipMetadata"]
 
-PIXELS = ("images", "depth", "right", "invalid")
+PIXELS = ("images", "depth", "right", "invalid", "adjacent")
 """Fields of `Frames` that are decoded again; every other field is metadata."""
 
 
@@ -46,6 +46,14 @@ class ClipMetadata:
         return [int(i) for i in self.values["index"]]
 
     @property
+    def adjacent_index(self) -> list[list[int]]:
+        """Indices in the source of the two frames around each one; empty if the clip has none."""
+        if self.values.get("adjacent_ns") is None:
+            return []
+        side = np.sign(np.array(self.values["adjacent_ns"]).T - self.values["pts_ns"])
+        return (self.index + side).T.tolist()
+
+    @property
     def frame_count(self) -> int:
         """Number of frames."""
         return len(self.values["pts_ns"])
@@ -61,6 +69,7 @@ class ClipMetadata:
         depth: Sequence[Array | None],
         right: Sequence[Array | None],
         invalid: Sequence[Array | None],
+        previews: Mapping[int, Array] | None = None,
     ) -> Frames:
         """Return the clip, given its decoded frames.
 
@@ -69,11 +78,16 @@ class ClipMetadata:
             depth: Sensor depth of each frame, or None.
             right: Right view of each frame, or None.
             invalid: Pixels of each frame that hold no image, or None.
+            previews: Luma of each frame in `adjacent_index`, uint8 [h, w].
         """
         given = dict(self.values, names=tuple(self.values.get("names", ())))
         for name, (dtype, _) in Frames.SPEC.items():
             if given.get(name) is not None:
                 given[name] = np.array(given[name], dtype)
+        if previews:
+            given["adjacent"] = np.array(
+                [[previews[i] for i in two] for two in self.adjacent_index]
+            )
         return Frames(
             images=np.stack(images),
             depth=_stacked(depth),

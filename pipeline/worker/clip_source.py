@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
-from pipeline.contract import Frames, Probe, Source, Stage
+from pipeline.contract import ADJACENT_WIDTH_PX, Frames, Probe, Source, Stage
 from pipeline.errors import SourceError
 from pipeline.sources import cache
 from pipeline.storage import Snapshots
@@ -140,16 +141,19 @@ class ClipSource:
         """Decode the frames of a clip again."""
         if self._again is None:
             self._again = self._decode.process(self._source)
-        frames = [
-            (frame.rgb(), frame.depth(), frame.right(), frame.invalid())
-            for frame in self._again.frames_at(clip.index)
-        ]
-        if len(frames) != len(clip.index):
+        index, adjacent = set(clip.index), set(chain.from_iterable(clip.adjacent_index))
+        wanted, count, frames, previews = sorted(index | adjacent), 0, [], {}
+        for frame in self._again.frames_at(wanted):
+            count += 1
+            if frame.index in index:
+                frames.append((frame.rgb(), frame.depth(), frame.right(), frame.invalid()))
+            if frame.index in adjacent:
+                previews[frame.index] = frame.luma(ADJACENT_WIDTH_PX)
+        if count != len(wanted):
             raise ValueError(
-                f"{self._source.shown}: {len(frames)} of {len(clip.index)} frames could be "
-                "decoded again"
+                f"{self._source.shown}: {count} of {len(wanted)} frames could be decoded again"
             )
-        return clip.with_pixels(*zip(*frames, strict=True))
+        return clip.with_pixels(*zip(*frames, strict=True), previews=previews)
 
     def stop(self) -> None:
         """End a camera, even while it is opened; from any thread."""

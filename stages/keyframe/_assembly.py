@@ -74,6 +74,10 @@ class Assembler:
             depth=None if frames.depth is None else frames.depth[t],
             right=None if frames.right is None else frames.right[t],
             classes=None if masks is None else self._classes.of(masks, t),
+            adjacent=None if frames.adjacent is None else frames.adjacent[t],
+            adjacent_s=0.0
+            if frames.adjacent_ns is None
+            else int(np.ptp(frames.adjacent_ns[t])) / 1e9,
         )
 
     def keyframes(
@@ -92,6 +96,8 @@ class Assembler:
                     f"{lacking} of {len(kept)} keyframes have no mask, since their clips "
                     "could not be segmented: what moves in them is not left out"
                 )
+        for frame in kept:
+            frame.measure_velocity()
         return Keyframes(
             images=self._pixels("image", kept),
             pts_ns=np.array([frame.pts_ns for frame in kept], np.int64),
@@ -110,6 +116,7 @@ class Assembler:
             masks=masks,
             classes=self._class_maps(kept, size),
             class_names=self._classes.names,
+            velocity=self._pixels("velocity", kept),
             growing=growing,
             full=full,
         )

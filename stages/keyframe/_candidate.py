@@ -7,6 +7,7 @@ from typing import Any
 
 from pipeline.contract import Array
 from stages.keyframe._tracks import PointTracks
+from stages.keyframe._velocity import image_velocity
 
 __all__ = ["CandidateFrame", "thinned"]
 
@@ -37,6 +38,12 @@ class CandidateFrame:
     """Right view, uint8 [H, W, 3]."""
     classes: Array | None = None
     """Class of each pixel, as a PNG; see `ClassNames`."""
+    adjacent: Array | None = None
+    """Previews of the frames around it, uint8 [2, h, w], until its `velocity` is measured."""
+    adjacent_s: float = 0.0
+    """Time between these."""
+    velocity: Array | None = None
+    """As in `Keyframes`, float32 [h, w, 2] px/s."""
     way: float = 0.0
     """Image motion since the start of the shot, in units of the longer side."""
     own: bool = False
@@ -56,8 +63,18 @@ class CandidateFrame:
             if self.right is not None:
                 self.right = self.right.copy()
                 self.right.flags.writeable = False
+            if self.adjacent is not None:
+                self.adjacent = self.adjacent.copy()
+                self.adjacent.flags.writeable = False
             self.own = True
         return self
+
+    def measure_velocity(self) -> None:
+        """Replace the adjacent frames by the `velocity` that they show."""
+        if self.adjacent is not None:
+            height, width = self.image.shape[:2]
+            self.velocity = image_velocity(self.adjacent, self.adjacent_s, (width, height))
+            self.adjacent = None
 
     @property
     def nbytes(self) -> int:
@@ -68,9 +85,9 @@ class CandidateFrame:
     def snapshot(self) -> dict[str, Any]:
         """Return the frame as plain data, without its tracks."""
         names = ("image", "pts_ns", "index", "sharpness", "shot", "way", "camera", "name")
-        state = {name: getattr(self, name) for name in names}
+        state = {name: getattr(self, name) for name in (*names, "adjacent_s")}
         given = ("intrinsics", "T_world_camera", "depth", "right", "moving", "invalid", "classes")
-        for name in given:
+        for name in (*given, "adjacent", "velocity"):
             if getattr(self, name) is not None:
                 state[name] = getattr(self, name)
         return state

@@ -28,7 +28,7 @@ class Model(Stage[Config]):
     """Selection of every n-th frame."""
 
     scope = "stream"
-    version = 3
+    version = 4
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""

@@ -114,7 +114,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 7
+    version = 8
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""

@@ -55,9 +55,8 @@ from stages.pose._place_mapper import SMALL, PlaceMapper
 from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
-from stages.pose._readout import Readout
 from stages.pose._refinement import SmoothedImages
-from stages.pose._rolling_shutter import corrected_features
+from stages.pose._rolling_shutter import RollingShutter
 from stages.pose._same_place import show_one_place
 from stages.pose._turns import turns_on_the_spot
 from stages.pose._views import views_from
@@ -114,13 +113,13 @@ class GrowingModels(PlaceMapper):
             lens: What is known about the lens.
             rolling_shutter: Whether one is looked for; see `readouts`.
         """
-        super().__init__(exact=exact, seed=seed, front_end=front_end, lens=lens)
+        super().__init__(
+            exact=exact, seed=seed, front_end=front_end, lens=lens, rolling_shutter=rolling_shutter
+        )
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
-        self._refines_given, self._may_roll = refine_intrinsics, rolling_shutter
+        self._refines_given = refine_intrinsics
         self.index: Array = np.zeros(0, np.int64)
         """Source index of each keyframe."""
-        self._places: list[PlaceModel] = []
-        """The last one is where the camera is."""
         self._attempts, self._tried_join_at = Attempts(), 0
         self._snapshot: dict[str, Any] | None = None
         self.twins: tuple[int, int] | None = None
@@ -143,11 +142,6 @@ class GrowingModels(PlaceMapper):
         return any(place.turned for place in self._places)
 
     @property
-    def readouts(self) -> dict[int, Readout]:
-        """Readouts by which the keypoints of the models are corrected, by image id."""
-        return {i: one for place in self._places for i, one in place.posed_readouts.items()}
-
-    @property
     def lost(self) -> int:
         """Number of newest keyframes without a pose."""
         return len(self.index) - max(self._posed(), default=-1) - 1
@@ -167,14 +161,17 @@ class GrowingModels(PlaceMapper):
             self._restore(self._snapshot, keyframes)
             self._snapshot = None
         new = self._take_over(keyframes)
-        self.features, self.pairs = without_overlay(keyframes, self.features, self.pairs, self.all)
+        self._recorded, self.pairs = without_overlay(
+            keyframes, self._recorded, self.pairs, self.all
+        )
         if matched is not None:
-            self.features, self.pairs = list(matched[0]), list(matched[1])
+            self._recorded, self.pairs = list(matched[0]), list(matched[1])
         elif len(new):
             front_end = self._front_end or SiftFrontEnd(fast=True)
             self.pairs += match_new(
-                front_end, keyframes, self.features, new, most=self._most, overlap=self._overlap
+                front_end, keyframes, self._recorded, new, most=self._most, overlap=self._overlap
             )
+        self._correct_features(keyframes)
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
             if known and len(self._places) > 1:
@@ -201,11 +198,11 @@ class GrowingModels(PlaceMapper):
         They must be `rectified` with the `readouts`.
         """
         some = copy(self)
-        if readouts := self.readouts:
-            some.features = corrected_features(self.features, readouts)
-            some._places = [replace(place, readouts={}) for place in self._places]
+        some._recorded, some._shutter = self.features, RollingShutter()
+        if self.readouts:
             some._smooth = SmoothedImages()
         some._take_over(keyframes)
+        some._correct_features(keyframes)
         return some
 
     def evidence(self, keyframes: Keyframes, pairs: list[Pair] | None = None) -> ParallaxEvidence:
@@ -219,7 +216,8 @@ class GrowingModels(PlaceMapper):
         """Return everything as plain data."""
         return {
             "index": self.index,
-            **pack_matches(self.features, self.pairs),
+            **pack_matches(self._recorded, self.pairs),
+            "shutter": self._shutter.snapshot(),
             "lenses": self._lenses.snapshot(),
             "places": [place.snapshot() for place in self._places],
             "tried": [*astuple(self._attempts), self._tried_join_at],
@@ -235,16 +233,17 @@ class GrowingModels(PlaceMapper):
         if not np.isin(state["index"], keyframes.index).all():
             return
         self.index = state["index"]
-        self.features, self.pairs = unpack_matches(state)
+        self._recorded, self.pairs = unpack_matches(state)
+        self._shutter.restore(state["shutter"])
         self._lenses.restore(state["lenses"])
         *attempts, self._tried_join_at = state["tried"]
         self._attempts = Attempts(*attempts)
         some = select(keyframes, np.isin(keyframes.index, self.index))
-        self._places, size = [], (keyframes.images.shape[2], keyframes.images.shape[1])
-        for rows, poses, flows, *others in state["places"]:
-            readouts = {image_id: Readout(flow, size) for image_id, flow in flows}
-            place = PlaceModel(self._model(some, rows, poses, readouts), *others)
-            self._places.append(self._with_turns(replace(place, readouts=readouts), some))
+        self._correct_features(some)
+        self._places = [
+            self._with_turns(PlaceModel(self._model(some, rows, poses), *others), some)
+            for rows, poses, *others in state["places"]
+        ]
 
     # ------------------------------------------------------------------------------------------
 
@@ -256,18 +255,20 @@ class GrowingModels(PlaceMapper):
         if len(new) and new[0] <= max(now, default=-1):
             # Between earlier ones: the result must not depend on which of those arrived before.
             self.index, self._places, now = self.index[:0], [], []
-            self.features, self.pairs, self._lenses = [], [], Lenses(self._lenses.given)
-            self._smooth = SmoothedImages()
+            self._recorded, self.pairs, self._lenses = [], [], Lenses(self._lenses.given)
+            self._smooth, self._shutter = SmoothedImages(), RollingShutter()
             self._attempts, self._tried_join_at = Attempts(), 0
             new = np.arange(len(keyframes.index))
         self.index = keyframes.index
         if now != list(range(len(now))):
             self._smooth = SmoothedImages()
-            self.features, self.pairs = renumbered(self.features, self.pairs, now, len(number))
+            self._recorded, self.pairs = renumbered(self._recorded, self.pairs, now, len(number))
+            self._shutter.forget(keyframes)
+            self._correct_features(keyframes)
             self._places = [
                 moved for place in self._places if (moved := self._moved(keyframes, place, now))
             ]
-        self.features += [Features.none()] * (len(number) - len(self.features))
+        self._recorded += [Features.none()] * (len(number) - len(self._recorded))
         return new
 
     def _moved(self, keyframes: Keyframes, place: PlaceModel, now: list[int]) -> PlaceModel | None:
@@ -278,13 +279,9 @@ class GrowingModels(PlaceMapper):
             return None
         if place.adjustment is not None:
             place.adjustment.apply(place.model)
-        readouts = {
-            now[i - 1] + 1: one for i, one in place.posed_readouts.items() if now[i - 1] >= 0
-        }
-        model = self._model(keyframes, rows[left], place.T_camera_world[left], readouts)
+        model = self._model(keyframes, rows[left], place.T_camera_world[left])
         refined_at = min(place.refined_at, int(left.sum()))
         moved = replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
-        moved.readouts = readouts
         return self._with_turns(moved, keyframes)
 
     def _register(self, keyframes: Keyframes, row: int) -> bool:
@@ -312,9 +309,8 @@ class GrowingModels(PlaceMapper):
         if count >= (1 + MEANWHILE) * place.refined_at:
             self._apply_adjustment(place, keyframes, row - 1)
         closed = False
-        self._expect(place, pairs, row)
         self._follow_zoom(place, keyframes, pairs, row)
-        xy, camera = self._features(place, row)[row].xy, self._lenses.of(keyframes)[row]
+        xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
         if loop := drifted_loop(place.model, keyframes, row, pairs, xy, camera, seed=self._seed):
             closed = self._close(place, keyframes, loop, row)
             if not closed:
@@ -343,10 +339,9 @@ class GrowingModels(PlaceMapper):
         elif young:
             place.refined_at = count
             place.settle(refine_intrinsics=self._refines)
-            if self._finds_rolling_shutter(place, keyframes):
-                self._lenses.update(place.model)
         elif closed or outdated or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
+        self._follow_shutter(place, keyframes)
         if self._exact and count <= SMALL:
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
@@ -432,7 +427,7 @@ class GrowingModels(PlaceMapper):
         known = keyframes.intrinsics is not None or bool(self._places or self._lenses.lens.fov_deg)
         found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
-            place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
+            place = self._first_mapped(keyframes, pairs, rows, guess)
             if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
@@ -442,14 +437,24 @@ class GrowingModels(PlaceMapper):
                     return place
         return self._attempts.best_of(found)
 
+    def _first_mapped(
+        self, keyframes: Keyframes, pairs: list[Pair], rows: range, guess: float
+    ) -> PlaceModel | None:
+        """Return what is `_mapped` from a first focal length, with its shutter corrected."""
+        place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
+        if place is None or not self._examines_shutter(place, keyframes, again=not self._places):
+            return place
+        if not self.readouts:
+            if not self._improves_shutter(place, keyframes):
+                return place
+            # An uncorrected model shows the shutter, but may be too wrong to be adjusted.
+            place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
+        if place is not None:
+            self._fit_shutter(place, keyframes)
+        return place
+
     def _mapped(
-        self,
-        keyframes: Keyframes,
-        pairs: list[Pair],
-        rows: range,
-        cameras: list[Any],
-        *,
-        may_roll: bool = True,
+        self, keyframes: Keyframes, pairs: list[Pair], rows: range, cameras: list[Any]
     ) -> PlaceModel | None:
         """Return an adjusted model of some pairs; None if it lacks several of some keyframes."""
         database = fill_database(self.features, cameras, pairs)
@@ -457,22 +462,18 @@ class GrowingModels(PlaceMapper):
         if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
             return None
         self._converge(place, keyframes)
-        if may_roll:
-            self._finds_rolling_shutter(place, keyframes)
         return place
 
-    def _finds_rolling_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
-        may_roll = self._may_roll and not keyframes.names
-        return may_roll and place.find_rolling_shutter(refine_intrinsics=self._refines)
+    def _follow_shutter(self, place: PlaceModel, keyframes: Keyframes) -> None:
+        if self._examines_shutter(place, keyframes) and self._fit_shutter(place, keyframes):
+            self._lenses.update(place.model)
 
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        found = self._finds_rolling_shutter(place, keyframes)
-        lenses = self._lenses.alternatives(keyframes)
-        # Models are compared with the same kind of shutter.
-        mapped = partial(self._mapped, keyframes, may_roll=bool(place.readouts))
+        self._follow_shutter(place, keyframes)
+        lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
         # Places share their cameras.
         fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []
-        if repair_beginning(place, pairs_until(self.pairs, row), lenses, fisheyes, mapped) or found:
+        if repair_beginning(place, pairs_until(self.pairs, row), lenses, fisheyes, mapped):
             self._lenses.update(place.model)
 
     def _extend_back(self, place: PlaceModel, keyframes: Keyframes, row: int, turns: int) -> None:
@@ -513,9 +514,7 @@ class GrowingModels(PlaceMapper):
         merged = merged_poses(larger, smaller, pairs, mapper_of, self._seed)
         if merged is None:
             return None
-        readouts = larger.posed_readouts | smaller.posed_readouts
-        model = self._model(keyframes, *merged, readouts)
-        both = PlaceModel(model, len(merged[0]), readouts=readouts)
+        both = PlaceModel(self._model(keyframes, *merged), len(merged[0]))
         both.bent, both.judged_at = larger.bent, larger.judged_at
         both.centered_at, both.off_center_px = larger.centered_at, larger.off_center_px
         both.turned = larger.turned or smaller.turned

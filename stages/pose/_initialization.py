@@ -94,14 +94,12 @@ class InitialModel:
         verdict, explained = agreement(posed, pairs), _explained_share(posed, pairs)
         possible = FOCAL_RATIOS[0] <= verdict.focal_px / verdict.side_px <= FOCAL_RATIOS[1]
         usual = possible and (known_lens or verdict.usual_lens)
-        # Another focal length does not remove what the correction of a rolling shutter leaves.
-        doubtful = (replace(verdict, bent_px=0) if place.readouts else verdict).doubtful
         return cls(
             place=place,
             explained=explained,
             error_px=verdict.error_px or np.inf,
             possible=possible,
-            convincing=usual and explained >= ENOUGH_EXPLAINED and not doubtful,
+            convincing=usual and explained >= ENOUGH_EXPLAINED and not verdict.doubtful,
         )
 
 
@@ -194,7 +192,7 @@ def repair_beginning(
     likely = LIKELY_FOCAL[0] <= focal_share(model) <= LIKELY_FOCAL[1]
     if likely and not first.jumps and _explained_share(posed, own) >= NEARLY_ALL:
         # The images are at fault, or the poses; other lenses to begin with lead to the same.
-        attempts = min(attempts, 0 if place.readouts or place.remapped else 1)
+        attempts = min(attempts, 0 if place.remapped else 1)
 
     def replaced(
         cameras: list[pycolmap.Camera], is_better: Callable[[PlaceModel, Agreement], bool]

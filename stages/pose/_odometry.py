@@ -61,11 +61,6 @@ SPREAD = 8
 """Number of keyframes, at least, that show whether the camera stands still."""
 MOST_MAPPED = 160
 """Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
-ROLLING_SHUTTER = (
-    "the camera has a rolling shutter; it is corrected, but lengths can be some percent off: move "
-    "the camera slowly, and do not turn it on the spot"
-)
-
 MOST_DEVIATION = 2e-3
 """Standard deviation of the focal length, as a share of it, up to which it counts as determined.
 Measured on six rendered films: at least 2.5e-3 on straight ways, and at most 5e-4 elsewhere; on
@@ -98,7 +93,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 22
+    version = 23
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -152,9 +147,7 @@ class Odometry(StructureFromMotion[C]):
             self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
         if readouts := self._models.readouts:
-            shifts_px = [np.abs(one.shifts_px()).max() for one in readouts.values()]
-            self.measure("rolling_shutter_px", float(np.median(shifts_px)))
-            self._check("shutter", lambda: ROLLING_SHUTTER)
+            self.measure("readout_ms", 1000 * abs(readouts[max(readouts)].seconds))
         if keyframes.growing:
             self._warn_without_place(keyframes)
             return self._views_so_far(keyframes)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+import numpy as np
+
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
@@ -12,13 +14,9 @@ from stages.pose._agreement import NEAR
 from stages.pose._cameras import LensPrior
 from stages.pose._features import Features
 from stages.pose._front_end import FrontEnd, is_large
-from stages.pose._initialization import (
-    FIRST,
-)
+from stages.pose._initialization import FIRST
 from stages.pose._lenses import Lenses
-from stages.pose._loops import (
-    jumps,
-)
+from stages.pose._loops import jumps
 from stages.pose._mapping import Mapper, fill_cache, fill_database, triangulate
 from stages.pose._matching import Pair
 from stages.pose._pair_selection import pairs_around, pairs_until
@@ -26,7 +24,7 @@ from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._place_model import PlaceModel
 from stages.pose._readout import Readout
 from stages.pose._refinement import SmoothedImages, refine_observations
-from stages.pose._rolling_shutter import corrected_features, first_readout
+from stages.pose._rolling_shutter import RollingShutter, move_keypoints, readout_step
 from stages.pose._turns import follow_turn, is_supported, restore_turns, turns_on_the_spot
 
 pycolmap = later("pycolmap")
@@ -36,6 +34,8 @@ __all__ = ["SMALL", "PlaceMapper"]
 UNNOTICED = 2
 """Number of keyframes before the first one found to zoom that get their own focal lengths too.
 Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
+ROUNDS = 3
+"""Maximum number of changes of the duration of a readout at a time."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
@@ -49,15 +49,28 @@ class PlaceMapper:
     """
 
     def __init__(
-        self, *, exact: bool, seed: int, front_end: FrontEnd | None, lens: LensPrior
+        self,
+        *,
+        exact: bool,
+        seed: int,
+        front_end: FrontEnd | None,
+        lens: LensPrior,
+        rolling_shutter: bool,
     ) -> None:
         """Start without keyframes."""
         self._exact, self._front_end, self._seed = exact, front_end, seed
         self._refines = True
         self._lenses = Lenses(lens)
         self._smooth = SmoothedImages()
+        self._shutter, self._may_roll = RollingShutter(), rolling_shutter
+        self._places: list[PlaceModel] = []
+        """The last one is where the camera is."""
+        self._recorded: list[Features] = []
+        """Features of each keyframe, as they are matched."""
         self.features: list[Features] = []
-        """Features of each keyframe."""
+        """The same as the models have them, corrected by the `readouts`."""
+        self.readouts: dict[int, Readout] = {}
+        """By image id; empty for a global shutter."""
         self.pairs: list[Pair] = []
         """Verified matches."""
 
@@ -67,32 +80,52 @@ class PlaceMapper:
             restore_turns(place, self.pairs, partial(self._refine_observations, place, keyframes))
         return place
 
-    def _model(
-        self, keyframes: Keyframes, rows: Array, T_camera_world: Array, readouts: dict[int, Readout]
-    ) -> Any:
-        """Return the model that the matches, these poses and the readouts determine."""
-        features = corrected_features(self.features, readouts)
-        database = fill_database(features, self._lenses.of(keyframes), self.pairs)
+    def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
+        """Return the model that the matches and these poses determine."""
+        database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
         return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
 
-    def _expect(self, place: PlaceModel, pairs: list[Pair], row: int) -> None:
-        """With a rolling shutter, estimate the readout of a keyframe that is about to be added."""
-        if place.readouts:
-            found = first_readout(place.model, self.features[row].xy, pairs, row, self._seed)
-            place.readouts |= {row + 1: found} if found else {}
+    def _correct_features(self, keyframes: Keyframes) -> None:
+        self.readouts = self._shutter.readouts(keyframes)
+        self.features = self._shutter.corrected(self._recorded, keyframes)
 
-    def _features(self, place: PlaceModel, row: int | None) -> list[Features]:
-        """Return all features, corrected around a keyframe; a model has its own keypoints."""
-        around = range(0) if row is None else range(row + 1 - NEAR, row + 2 + NEAR)
-        readouts = {i: place.readouts[i] for i in around if i in place.readouts}
-        return corrected_features(self.features, readouts)
+    def _examines_shutter(
+        self, place: PlaceModel, keyframes: Keyframes, *, again: bool = False
+    ) -> bool:
+        """Return whether the duration of the readout is to be estimated from a place now."""
+        if not self._may_roll or keyframes.velocity is None:
+            return False
+        shot = keyframes.shot[place.rows]
+        return self._shutter.due(int(shot[-1]), int(np.sum(shot == shot[-1])), again=again)
+
+    def _improves_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
+        """Change that duration by one step, and move all keypoints; return whether it was."""
+        shot, rows = int(keyframes.shot[place.rows[-1]]), place.rows
+        seconds, own = self._shutter.seconds(shot), rows[keyframes.shot[rows] == shot].tolist()
+        readouts = {row + 1: Readout.of(keyframes, row, seconds) for row in own}
+        if not self._shutter.take(shot, readout_step(place.model, readouts, place.loss_scale_px)):
+            return False
+        old, places = self.readouts, [place, *(one for one in self._places if one is not place)]
+        self._correct_features(keyframes)
+        move_keypoints([one.model for one in places], old, self.readouts)
+        for one in places:
+            # A pending adjustment would undo the correction, and the lens was judged without it.
+            one.adjustment, one.judged_at = None, 0
+        return True
+
+    def _fit_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
+        """Estimate that duration and adjust a place in turn; return whether it has changed."""
+        for done in range(ROUNDS):
+            if not self._improves_shutter(place, keyframes):
+                return done > 0
+            place.converge(ROUGHLY_CONVERGED, refine_intrinsics=self._refines)
+        return True
 
     def _follow_zoom(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
     ) -> None:
         """Choose the camera of a new keyframe; where a zoom begins, also of those just before."""
-        features = self._features(place, row)
-        follow = partial(self._lenses.follow_zoom, keyframes, features, pairs, row)
+        follow = partial(self._lenses.follow_zoom, keyframes, self.features, pairs, row)
         if follow(place.model, newest=True):
             again = [one for one in place.rows[FIRST:].tolist() if row - UNNOTICED <= one < row]
             place.take_out(again)
@@ -111,9 +144,9 @@ class PlaceMapper:
     ) -> bool:
         """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
         pairs = pairs_around(self.pairs, earlier, row)
-        self._expect(place, pairs, earlier)
-        features = self._features(place, earlier)
-        self._lenses.follow_zoom(keyframes, features, pairs, earlier, place.model, likely=zooms)
+        self._lenses.follow_zoom(
+            keyframes, self.features, pairs, earlier, place.model, likely=zooms
+        )
         mapper = self._located(place, keyframes, pairs, earlier)
         if mapper is None:
             return False
@@ -131,7 +164,6 @@ class PlaceMapper:
         else:
             mapper.extend(row + 1, adjust=adjust)
             mapper.close()
-        place.follow_shutter(row + 1)
         if self._exact and place.center(row + 1, given=keyframes.intrinsics is not None):
             self._lenses.update(place.model)
 
@@ -147,7 +179,7 @@ class PlaceMapper:
         Where few points are in view, more may match something else that looks the same. A pose
         that jumps there is found again, from the nearest keyframes alone.
         """
-        mapper = self._mapper(place, keyframes, pairs, row)
+        mapper = self._mapper(place, keyframes, pairs)
         if not mapper.locate(row + 1):
             mapper.close()
             return None
@@ -164,15 +196,12 @@ class PlaceMapper:
         pairs = [p for p in pairs if (p.i, p.j) not in distant]
         return self._located(place, keyframes, pairs, row)
 
-    def _mapper(
-        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int | None = None
-    ) -> Mapper:
-        """Return a mapper of a place; `row` is a keyframe that is to be added."""
+    def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
         # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
         exact = self._exact or place.model.num_reg_images() > SMALL
         return Mapper(
             place.model,
-            fill_cache(self._features(place, row), self._lenses.of(keyframes), pairs),
+            fill_cache(self.features, self._lenses.of(keyframes), pairs),
             seed=self._seed,
             refine_intrinsics=self._refines,
             loss_scale_px=place.loss_scale_px if exact else None,
@@ -207,7 +236,7 @@ class PlaceMapper:
     def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
         radius = 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
         return refine_observations(
-            place.model, keyframes.images, place.refined, self._smooth, radius, place.readouts
+            place.model, keyframes.images, place.refined, self._smooth, radius, self.readouts
         )
 
     def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:

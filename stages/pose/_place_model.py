@@ -13,17 +13,13 @@ from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._adjustment import LOSS_SCALE_PX, ROUGHLY_CONVERGED, STEADY, loss_scale_px, solve
-from stages.pose._agreement import agreement, posed_features
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._cameras import clear_distortion, distortion_of
 from stages.pose._focal_length import determines_focal_length, focal_share, has_diverged
-from stages.pose._mapping import GROWN, MAX_DISTORTION
+from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
 from stages.pose._principal_point import better_camera, has_turned
-from stages.pose._readout import Readout
-from stages.pose._rolling_shutter import fit_readouts, with_readouts
-from stages.pose._window import nearest_images
 
 pycolmap = later("pycolmap")
 
@@ -42,8 +38,6 @@ EVER_BENT = 0.004
 0.003, with a focal length 0.4 % too short."""
 CENTERED = 16
 """Number of images from which an examination of the principal point is the last."""
-FOLLOWED = 3
-"""Number of images whose readouts are fitted again after each new one."""
 SETTLING = 7
 """Maximum number of iterations after each of the first keyframes."""
 
@@ -71,10 +65,6 @@ class PlaceModel:
     """Whether the camera has turned on the spot, so that there are points with little parallax."""
     remapped: int = 0
     """Total number of images of the attempts to map it again."""
-    shutter_at: int = 0
-    """Number of images when a rolling shutter was last tried."""
-    readouts: dict[int, Readout] = field(default_factory=dict[int, Readout])
-    """Readouts by which the keypoints are corrected, by image; empty for a global shutter."""
     loss_scale_px: float = LOSS_SCALE_PX[1]
     """Scale of the robust loss that suits the errors of the observations."""
     refined: dict[int, Array] = field(default_factory=dict[int, Array])
@@ -92,20 +82,14 @@ class PlaceModel:
         """Their poses, float64 [V, 4, 4]."""
         return poses_of(map(self.model.image, sorted(self.model.reg_image_ids())))
 
-    @property
-    def posed_readouts(self) -> dict[int, Readout]:
-        """The `readouts` without those of keyframes that could not be added."""
-        return {i: self.readouts[i] for i in self.model.reg_image_ids() if i in self.readouts}
-
     def snapshot(self) -> list[Any]:
-        """Return `rows`, `T_camera_world`, the readouts and the plain fields after `model`."""
+        """Return `rows`, `T_camera_world` and the plain fields after `model`."""
         return [
             *(self.rows, self.T_camera_world),
-            [[image_id, one.flow] for image_id, one in self.posed_readouts.items()],
             # An adjustment that was not applied is repeated.
             self.refined_at if self.adjustment is None else 0,
             *(self.converged_at, self.loop, self.bent, self.judged_at),
-            *(self.centered_at, self.off_center_px, self.turned, self.remapped, self.shutter_at),
+            *(self.centered_at, self.off_center_px, self.turned, self.remapped),
         ]
 
     def move_to(self, T_world_camera: Array) -> None:
@@ -126,31 +110,7 @@ class PlaceModel:
         for row in rows:
             self.model.deregister_frame(row + 1)
             self.refined.pop(row + 1, None)
-            self.readouts.pop(row + 1, None)
         self.model.tear_down()
-
-    def find_rolling_shutter(self, *, refine_intrinsics: bool) -> bool:
-        """Begin to correct a rolling shutter if that explains a bent model; return if it does."""
-        count = self.model.num_reg_images()
-        if self.readouts or count < GROWN * self.shutter_at:
-            return False
-        if not agreement(posed_features(self.model), []).bent:
-            return False
-        self.shutter_at = count
-        found = with_readouts(self.model, refine_intrinsics=refine_intrinsics)
-        if found is None:
-            return False
-        self.model, self.readouts = found
-        # A pending adjustment would undo the correction, and the lens was judged without it.
-        self.adjustment, self.judged_at = None, 0
-        self.bent = self.bent and any(distortion_of(self.model))
-        self.converge(ROUGHLY_CONVERGED, refine_intrinsics=refine_intrinsics)
-        return True
-
-    def follow_shutter(self, image_id: int) -> None:
-        """With a rolling shutter, fit the readouts of the images around a new one."""
-        if self.readouts:
-            fit_readouts(self.model, self.readouts, nearest_images(self.model, image_id, FOLLOWED))
 
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""
@@ -172,8 +132,6 @@ class PlaceModel:
         """
         count = self.converged_at = self.model.num_reg_images()
         self.model.update_point_3d_errors()
-        if self.readouts:
-            fit_readouts(self.model, self.readouts, self.model.reg_image_ids())
         self.loss_scale_px = loss_scale_px(self.model)
         undecided = not self.bent and 2 * self.judged_at <= count and self.judged_at < ENOUGH
 

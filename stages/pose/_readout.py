@@ -1,73 +1,68 @@
 """How a rolling shutter has moved the pixels of an image.
 
-Its lines are exposed one after the other. If the camera turns meanwhile, each line is shifted in
-proportion to its distance from the middle one, whose pose is that of the image. Lines run along the
-longer side, also in a video that was turned upright.
+Its lines are exposed one after the other, so each point is shifted by its velocity in the image
+times the delay of its line (Klein and Murray, ISMAR 2009). The pose of the image is that of its
+middle line. Lines run along the longer side, also in a video that was turned upright.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
+import cv2
 import numpy as np
 
-from pipeline.contract import Array
-from pipeline.errors import later
-
-pycolmap = later("pycolmap")
+from pipeline.contract import Array, Keyframes
 
 __all__ = ["Readout"]
 
 INVERSIONS = 3
-"""Number of fixed-point iterations; each reduces the error to the share of the image by which the
-camera turns during the readout."""
+"""Number of fixed-point iterations; each reduces the error by the gradient of the shift."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Readout:
-    """The rotation of a camera from the first to the last line of an image, to first order."""
+    """The exposure of one image."""
 
-    flow: Array
-    """float64 [3, 3]: K [w]x K^-1 for a rotation vector w. It acts on pixels, so that it stays
-    valid when the estimate of the intrinsics K changes."""
+    seconds: float
+    """Time from the top or left line to the last; negative if that is exposed first."""
+    velocity: Array
+    """As in `Keyframes`, float32 [h, w, 2] px/s."""
     size: tuple[int, int]
     """Width and height of the image."""
 
     @classmethod
-    def still(cls, camera: pycolmap.Camera) -> Self:
-        """Return that of a camera that does not turn."""
-        return cls(np.zeros((3, 3)), (camera.width, camera.height))
+    def of(cls, keyframes: Keyframes, row: int, seconds: float) -> Self:
+        """Return that of a keyframe, which must have a velocity."""
+        assert keyframes.velocity is not None
+        height, width = keyframes.images.shape[1:3]
+        return cls(seconds, keyframes.velocity[row], (width, height))
 
-    def turned(self, rotation: Array, K: Array) -> Self:
-        """Return it with a further rotation vector [3], rad, of a camera with intrinsics [3, 3]."""
-        cross = np.cross(np.eye(3), rotation)
-        return type(self)(self.flow + K @ cross @ np.linalg.inv(K), self.size)
+    def lasting(self, seconds: float) -> Self:
+        """Return that of the same image with another duration."""
+        return replace(self, seconds=seconds)
 
-    def shifts_px(self) -> Array:
-        """Return how far the corners of the image are moved, float64 [4, 2]."""
-        corners = np.array([[0.0, 0], [1, 0], [0, 1], [1, 1]]) * self.size
-        return self.recorded(corners) - corners
-
-    def times(self, xy: Array) -> Array:
-        """Return when pixels [..., 2] are exposed, from -0.5 to 0.5, [...]."""
-        axis = int(self.size[0] >= self.size[1])
-        return xy[..., axis] / self.size[axis] - 0.5
-
-    def recorded(self, xy: Array) -> Array:
-        """Return where the image shows what a global shutter would at pixels [..., 2]."""
-        x, y, time = xy[..., 0], xy[..., 1], self.times(xy)
-        u, v, w = (a * x + b * y + c for a, b, c in self.flow.tolist())
-        return np.stack([x + time * (u - x * w), y + time * (v - y * w)], axis=-1)
-
-    def rotation(self, K: Array) -> Array:
-        """Return the rotation vector [3], rad, of a camera with intrinsics [3, 3]."""
-        (_, _, x), (roll, _, y), _ = np.linalg.inv(K) @ self.flow @ K
-        return np.array([-y, x, roll])
+    def shift(self, xy: Array) -> Array:
+        """Return how far the pixels [N, 2] or [H, W, 2] of the recorded image were moved, px."""
+        if not len(xy):
+            return xy
+        share = xy.astype(np.float32) / np.array(self.size, np.float32)
+        cell = share * np.array(self.velocity.shape[1::-1], np.float32) - 0.5
+        cell = cell.reshape(len(xy), -1, 2)
+        velocity = cv2.remap(
+            self.velocity, cell, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
+        )
+        delay_s = self.seconds * (share[..., int(self.size[0] >= self.size[1]), None] - 0.5)
+        return delay_s * velocity.reshape(xy.shape)
 
     def corrected(self, xy: Array) -> Array:
-        """Return the inverse of `recorded`."""
+        """Return where a global shutter would have recorded these pixels."""
+        return xy - self.shift(xy)
+
+    def recorded(self, xy: Array) -> Array:
+        """Return the inverse of `corrected`."""
         found = xy
         for _ in range(INVERSIONS):
-            found = found + (xy - self.recorded(found))
+            found = xy + self.shift(found)
         return found

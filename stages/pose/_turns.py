@@ -95,9 +95,7 @@ def follow_turn(
     depth = window.typical_depth()
     error_px, misfit_px = window.residuals_px()
     added = list[int]()
-    # The readouts of a rolling shutter can absorb so little parallax, or cause it.
-    needed_px = _needed_px(error_px, misfit_px, place.off_center_px)
-    if not place.readouts and _widest_px(window, depth) >= needed_px:
+    if _widest_px(window, depth) >= _needed_px(error_px, misfit_px, place.off_center_px):
         added = _add_points(model, window, pairs, depth, NOISE_OF_POINT * error_px)
     # If the image was aligned before, its new points would be skipped.
     place.refined.pop(image_id, None)

@@ -22,8 +22,6 @@ __all__ = ["RESAMPLED", "Resampling", "UndistortedKeyframes", "Undistortion", "p
 
 NEGLIGIBLE_PX = 0.1
 """Distortion at the corners up to which images stay as they are."""
-SAME_READOUT_PX = 0.25
-"""Change of a readout at the corners up to which an image is not resampled again."""
 
 
 def pinhole(camera: pycolmap.Camera) -> Array:
@@ -132,8 +130,6 @@ class UndistortedKeyframes:
     def __init__(self) -> None:
         """Start without keyframes."""
         self._lenses: dict[int, Undistortion] = {}
-        self._readouts: dict[int, Readout] = {}
-        """By source index."""
         self._stacks: dict[str, GrowingStack] = defaultdict(GrowingStack)
 
     def of(
@@ -147,9 +143,7 @@ class UndistortedKeyframes:
 
         `readouts` are by image id, which is the row plus 1.
         """
-        new = {int(keyframes.index[i - 1]): one for i, one in (readouts or {}).items()}
-        self._readouts = {i: _kept(self._readouts.get(i), one) for i, one in new.items()}
-        before = self._lenses
+        readouts, before = readouts or {}, self._lenses
         self._lenses = {}
         for number, camera in {camera.camera_id: camera for camera in cameras}.items():
             lens = Undistortion(camera)
@@ -158,30 +152,28 @@ class UndistortedKeyframes:
         fields = {name: getattr(keyframes, name) for name in RESAMPLED}
         fields = {name: values for name, values in fields.items() if values is not None}
         lenses = [self._lenses[camera.camera_id] for camera in cameras]
-        unchanged = not self._readouts and all(lens.negligible for lens in lenses)
+        unchanged = not readouts and all(lens.negligible for lens in lenses)
         if unchanged and len(rows) == len(keyframes.index):
             self._stacks.clear()
             return fields
-        return {name: self._stacked(keyframes, name, rows, lenses) for name in fields}
+        return {name: self._stacked(keyframes, name, rows, lenses, readouts) for name in fields}
 
     def _stacked(
-        self, keyframes: Keyframes, name: str, rows: list[int], lenses: list[Undistortion]
+        self,
+        keyframes: Keyframes,
+        name: str,
+        rows: list[int],
+        lenses: list[Undistortion],
+        readouts: Mapping[int, Readout],
     ) -> Array:
         values = getattr(keyframes, name)
         # The mask of a keyframe changes when an overlay is found later.
         contents = [zlib.crc32(np.packbits(values[row])) if name == "masks" else 0 for row in rows]
-        index = keyframes.index[rows].tolist()
-        keys = zip(lenses, map(self._readouts.get, index), rows, index, contents, strict=True)
+        seconds = [readouts[row + 1].seconds if row + 1 in readouts else 0.0 for row in rows]
+        keys = zip(lenses, rows, keyframes.index[rows].tolist(), contents, seconds, strict=True)
 
-        def resampled(key: tuple[Undistortion, Readout | None, int, int, int]) -> Array:
-            lens, readout, row, *_ = key
-            return RESAMPLED[name](lens.resampling.through(readout), values[row])
+        def resampled(key: tuple[Undistortion, int, int, int, float]) -> Array:
+            lens, row, *_ = key
+            return RESAMPLED[name](lens.resampling.through(readouts.get(row + 1)), values[row])
 
         return self._stacks[name].of(list(keys), resampled)
-
-
-def _kept(old: Readout | None, new: Readout) -> Readout:
-    """Return the old readout of an image if the new one hardly differs, else the new one."""
-    if old is None or np.abs(old.shifts_px() - new.shifts_px()).max() > SAME_READOUT_PX:
-        return new
-    return old

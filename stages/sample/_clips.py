@@ -11,7 +11,7 @@ import numpy as np
 import numpy.typing as npt
 from pydantic import Field
 
-from pipeline.contract import DecodedFrame, Frames, Options, Reader, stack_known
+from pipeline.contract import ADJACENT_WIDTH_PX, DecodedFrame, Frames, Options, Reader, stack_known
 from stages.sample._cursor import CarryOver
 
 __all__ = [
@@ -63,6 +63,8 @@ class SelectedFrame:
     right: npt.NDArray[np.uint8] | None
     invalid: npt.NDArray[np.bool_] | None
     camera: int
+    adjacent: npt.NDArray[np.uint8] | None = None
+    adjacent_ns: npt.NDArray[np.int64] | None = None
 
 
 class ShotCounter:
@@ -97,8 +99,14 @@ def sharpness_of(luma: npt.NDArray[np.uint8]) -> float:
     return float(cv2.Laplacian(luma, cv2.CV_16S).var())
 
 
-def convert(frame: DecodedFrame, *, shot: int = 0, sharpness: float | None = None) -> SelectedFrame:
-    """Convert a selected frame."""
+def convert(
+    frame: DecodedFrame,
+    *,
+    shot: int = 0,
+    sharpness: float | None = None,
+    adjacent: Sequence[DecodedFrame] = (),
+) -> SelectedFrame:
+    """Convert a selected frame, with previews of the two `adjacent` ones if they are given."""
     if sharpness is None:
         sharpness = sharpness_of(frame.luma(SHARPNESS_WIDTH_PX))
     return SelectedFrame(
@@ -113,6 +121,8 @@ def convert(frame: DecodedFrame, *, shot: int = 0, sharpness: float | None = Non
         frame.right(),
         frame.invalid(),
         frame.camera,
+        np.stack([one.luma(ADJACENT_WIDTH_PX) for one in adjacent]) if adjacent else None,
+        np.array([one.pts_ns for one in adjacent], np.int64) if adjacent else None,
     )
 
 
@@ -195,6 +205,8 @@ def _frames(reader: Reader, current: list[SelectedFrame], shared: int) -> Frames
         sharpness=np.array([k.sharpness for k in current], dtype=np.float32),
         shot=current[0].shot,
         overlap=shared,
+        adjacent=stack_known([k.adjacent for k in current], missing=0),
+        adjacent_ns=stack_known([k.adjacent_ns for k in current], missing=0),
         intrinsics=stack_known([k.intrinsics for k in current], missing=np.nan),
         T_world_camera=stack_known([k.T_world_camera for k in current], missing=np.nan),
         metric=reader.metric,

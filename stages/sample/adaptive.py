@@ -6,6 +6,9 @@ selected one, or after `1 / min_fps`. Memory is bounded by a few frames.
 
 Photographs may be any time apart: only motion counts between them, and there are no cuts. If there
 are few, all are selected.
+
+Where a place grows from a video, clips also hold previews of the frames around the selected ones.
+These show how a rolling shutter has bent them.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from typing import Any, Self
 import cv2
 from pydantic import Field, model_validator
 
-from pipeline.contract import Context, Frames, Reader, Stage
+from pipeline.contract import Context, DecodedFrame, Frames, Reader, Stage
 from stages.sample._clips import (
     SampleOptions,
     SelectedFrame,
@@ -44,6 +47,8 @@ SHARPER = 1.15
 """Minimum ratio of sharpness at which a neighbor is selected instead: less is noise."""
 NEIGHBORS = 3
 """Number of latest frames whose sharpness is compared."""
+RECENT = NEIGHBORS + 1
+"""Number of latest frames that hold any selected one and those around it."""
 PROGRESS_EVERY = 32
 FEW = 24
 """Number of photographs up to which all are selected; keyframe/parallax keeps as many."""
@@ -81,6 +86,21 @@ class SelectionState:
     """Latest frames with their sharpness, and whether each may replace a frame that is due."""
     ready: deque[tuple[Preview, float]] = field(default_factory=deque[tuple[Preview, float]])
     """Selected frames with their sharpness that have not been yielded yet."""
+    recent: deque[Preview] = field(default_factory=lambda: deque(maxlen=0))
+    """Latest frames, if the adjacent ones of a selected frame are wanted."""
+
+    def due(self) -> Iterator[tuple[Preview, float]]:
+        """Yield those that are ready, unless they wait for the next frame."""
+        newest = self.recent[-1].frame.index if self.recent else None
+        while self.ready and self.ready[0][0].frame.index != newest:
+            yield self.ready.popleft()
+
+    def adjacent(self, preview: Preview) -> list[DecodedFrame]:
+        """Return the frames before and after one, or itself instead; nothing if not wanted."""
+        if not self.recent:
+            return []
+        frames = {one.frame.index: one.frame for one in self.recent if one.shot == preview.shot}
+        return [frames.get(preview.frame.index + side, preview.frame) for side in (-1, 1)]
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data, with frames as index in the source and shot."""
@@ -89,6 +109,7 @@ class SelectionState:
             "before": self.before and _named(self.before),
             "near": [(*_named(preview), sharp, ripe) for preview, sharp, ripe in self.near],
             "ready": [(*_named(preview), sharp) for preview, sharp in self.ready],
+            "recent": [_named(preview) for preview in self.recent],
         }
 
     @classmethod
@@ -103,6 +124,7 @@ class SelectionState:
             state["before"] and preview(*state["before"]),
             [(preview(index, shot), sharp, ripe) for index, shot, sharp, ripe in state["near"]],
             deque((preview(index, shot), sharp) for index, shot, sharp in state["ready"]),
+            deque((preview(*named) for named in state["recent"]), RECENT if state["recent"] else 0),
         )
 
 
@@ -110,6 +132,7 @@ class Model(Stage[Config]):
     """Sampler by motion, time and sharpness, with shot detection."""
 
     isolated = True
+    version = 2
 
     def open(self, context: Context) -> None:
         """Limit OpenCV to the allowed number of threads."""
@@ -148,9 +171,8 @@ class Model(Stage[Config]):
         for scan in contiguous_scans(reader):
             matcher = PreviewFlow()
             previews = detect_shots(preview_frames(scan), matcher, ShotDetector())
-            selected = self._selected(
-                self._select(previews, matcher, SelectionState(), timed=True), shot
-            )
+            self._selection = self._new_selection(reader)
+            selected = self._selected(self._select(previews, matcher, timed=True), shot)
             seconds, frames = self.config.clip_s, self.config.clip_frames
             for clip in clips(reader, selected, frames=frames, seconds=seconds):
                 yield clip
@@ -162,7 +184,7 @@ class Model(Stage[Config]):
         self._carry_over, self._shot_detector, self._selection = (
             CarryOver(),
             ShotDetector(),
-            SelectionState(),
+            self._new_selection(reader),
         )
         carried_over: list[SelectedFrame] = []
         if self._restored is not None and not self._restored["course"]["over"]:
@@ -178,7 +200,7 @@ class Model(Stage[Config]):
         if not timed and cursor.total <= FEW:
             selected = self._selected((each, sharpness_of(each.luma)) for each in previews)
         else:
-            selected = self._selected(self._select(previews, matcher, self._selection, timed=timed))
+            selected = self._selected(self._select(previews, matcher, timed=timed))
         return clips(
             reader,
             chain(carried_over, selected),
@@ -187,6 +209,10 @@ class Model(Stage[Config]):
             carry_over=self._carry_over,
         )
 
+    def _new_selection(self, reader: Reader) -> SelectionState:
+        wanted = self.context.grows and reader.probe.kind != "images"
+        return SelectionState(recent=deque(maxlen=RECENT if wanted else 0))
+
     def _resume(self, cursor: Cursor, state: dict[str, Any]) -> list[SelectedFrame]:
         """Restore the state of a snapshot; return the beginning of the next clip."""
         carry_over, cuts, selection = state["carry"], state["shots"], state["choice"]
@@ -194,21 +220,21 @@ class Model(Stage[Config]):
         needed += [index for index in (cuts["before"], cuts["waiting"]) if index is not None]
         needed += [row[0] for row in (selection["last"], selection["before"]) if row is not None]
         needed += [row[0] for row in (*cuts["ready"], *selection["near"], *selection["ready"])]
+        needed += [index for index, _ in selection["recent"]]
         frames = cursor.resume(state["course"], needed)
         previews = {preview.frame.index: preview for preview in preview_frames(frames.values())}
         self._carry_over = CarryOver.restored(carry_over)
         self._shot_detector = ShotDetector.restored(cuts, previews)
         self._selection = SelectionState.restored(selection, previews)
-        return [
-            convert(frames[index], shot=shot, sharpness=sharpness)
-            for index, sharpness, shot in self._carry_over.frames
-        ]
+        carried = self._carry_over.frames
+        return list(self._selected((with_shot(previews[i], shot), v) for i, v, shot in carried))
 
     def _selected(
         self, chosen: Iterable[tuple[Preview, float]], first_shot: int = 0
     ) -> Iterator[SelectedFrame]:
         for preview, sharpness in chosen:
-            yield convert(preview.frame, shot=first_shot + preview.shot, sharpness=sharpness)
+            shot, adjacent = first_shot + preview.shot, self._selection.adjacent(preview)
+            yield convert(preview.frame, shot=shot, sharpness=sharpness, adjacent=adjacent)
 
     def _counted(self, previews: Iterable[Preview], cursor: Cursor) -> Iterator[Preview]:
         for preview in previews:
@@ -217,22 +243,17 @@ class Model(Stage[Config]):
                 self.progress(cursor.done, cursor.total)
 
     def _select(
-        self,
-        previews: Iterable[Preview],
-        matcher: PreviewFlow,
-        selection: SelectionState,
-        *,
-        timed: bool,
+        self, previews: Iterable[Preview], matcher: PreviewFlow, *, timed: bool
     ) -> Iterator[tuple[Preview, float]]:
-        """Yield the selected frames with their sharpness; `selection` is complete at each one."""
+        """Yield the selected frames with their sharpness; the state is complete at each one."""
+        selection = self._selection
         # Containers round timestamps: a frame may be slightly early or late.
         shortest_ns = round(0.95e9 / self.config.max_fps) if timed else 1
-        while selection.ready:
-            yield selection.ready.popleft()
+        yield from selection.due()
         for preview in previews:
+            selection.recent.append(preview)
             self._weigh(preview, matcher, selection, shortest_ns)
-            while selection.ready:
-                yield selection.ready.popleft()
+            yield from selection.due()
         _close(selection, shortest_ns)
         while selection.ready:
             yield selection.ready.popleft()
