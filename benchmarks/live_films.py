@@ -27,9 +27,12 @@ FOLDER = Path(tempfile.gettempdir()) / "reel3d-live"
 DRIFTING, NARROW = "drifting", 616
 """Name and width of the four rooms made 4 % narrower. The camera model does not fit, so that poses
 drift as with a real lens, and the loop has something to correct."""
-ROLLING = "rolling"
-"""Name of the unsteady hand with a rolling shutter."""
-VARIED = {DRIFTING: "corridor", ROLLING: "shaken"}
+ROLLING = "rolling-"
+"""Beginning of the names of the films with a rolling shutter."""
+VARIED = {
+    DRIFTING: "corridor",
+    **{ROLLING + name: name for name in ("arc", "loop", "corridor", "shaken", "pan", "person")},
+}
 """The film that each of these is made from."""
 EVERY = 6
 """Frames between two looks at the true surface."""
@@ -121,7 +124,7 @@ def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     """Return one of the `VARIED` films, after writing it if it is not there."""
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
-        encode(unfinished, _rolling(film) if name == ROLLING else _narrowed(film), bframes=0)
+        encode(unfinished, _rolling(film) if name.startswith(ROLLING) else _narrowed(film), bframes=0)
         unfinished.replace(video)
     return replace(film, name=name, path=video)
 

@@ -22,6 +22,8 @@ __all__ = ["RESAMPLED", "Resampling", "UndistortedKeyframes", "Undistortion", "p
 
 NEGLIGIBLE_PX = 0.1
 """Distortion at the corners up to which images stay as they are."""
+SAMPLES = 96
+"""Number of columns and of rows at which the shift by a rolling shutter is computed."""
 
 
 def pinhole(camera: pycolmap.Camera) -> Array:
@@ -43,8 +45,9 @@ class Resampling:
         """Return the same for an image whose rolling shutter is to be corrected as well."""
         if readout is None:
             return self
-        source = _pixels(*readout.size) if self._source is None else self._source + 0.5
-        return Resampling(readout.recorded(source) - 0.5)
+        source = _pixels(*readout.size) if self._source is None else self._source
+        some = cv2.resize(source, (SAMPLES, SAMPLES)) + 0.5
+        return Resampling(source + cv2.resize(readout.recorded(some) - some, readout.size))
 
     def image(self, image: Array) -> Array:
         """Return an image, interpolated; the border continues outside of it."""
@@ -96,7 +99,7 @@ class Undistortion:
         """What removes the distortion."""
         if self.negligible:
             return Resampling(None)
-        pixels = _pixels(self._camera.width, self._camera.height).astype(np.float64)
+        pixels = _pixels(self._camera.width, self._camera.height).astype(np.float64) + 0.5
         source = self._distorted(pixels.reshape(-1, 2)).reshape(pixels.shape)
         # NaN where there is no solution: treated as outside and filled by the border mode.
         return Resampling(np.nan_to_num(source - 0.5, nan=-1).astype(np.float32))
@@ -109,8 +112,8 @@ class Undistortion:
 
 @lru_cache(maxsize=1)
 def _pixels(width: int, height: int) -> Array:
-    """Return the centers of all pixels, float32 [H, W, 2]."""
-    return np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1, dtype=np.float32) + 0.5
+    """Return the column and row of all pixels, float32 [H, W, 2]."""
+    return np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1, dtype=np.float32)
 
 
 RESAMPLED = {

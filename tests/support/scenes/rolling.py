@@ -18,7 +18,7 @@ COLUMNS = 160
 def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_S) -> np.ndarray:
     """Return the image of frame i as if its lines had been exposed one after the other.
 
-    The camera turns and moves as between the frames before and after it.
+    The camera turns, moves and zooms as between the frames before and after it.
     """
     camera, depth, T = film.camera(i, COLUMNS), film.depth(i, COLUMNS), film.T_world_camera
     a, b = max(i - 1, 0), min(i + 1, len(film) - 1)
@@ -29,7 +29,8 @@ def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_
     share = (v / len(depth) - 0.5) * readout_s * 1e9 / (film.pts_ns[b] - film.pts_ns[a])
     near = np.nan_to_num(1 / depth)[..., None]
     seen = ray + share[..., None] * (np.cross(turn, ray) + near * step)
-    flow = (seen[..., :2] / seen[..., 2:] - ray[..., :2]) * film.camera(i).focal_px
+    zoom = (film.camera(b).focal_px / film.camera(a).focal_px) ** share[..., None]
+    flow = (seen[..., :2] / seen[..., 2:] / zoom - ray[..., :2]) * film.camera(i).focal_px
     pixels = np.stack(np.meshgrid(np.arange(film.width), np.arange(film.height)), axis=-1)
     source = (pixels + cv2.resize(flow, (film.width, film.height))).astype(np.float32)
     return cv2.remap(image, source, None, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
