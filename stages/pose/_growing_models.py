@@ -341,7 +341,8 @@ class GrowingModels(PlaceMapper):
             place.settle(refine_intrinsics=self._refines)
         elif closed or outdated or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
-        self._follow_shutter(place, keyframes)
+        if self._follow_shutter(place, keyframes):
+            self._lenses.update(place.model)
         if self._exact and count <= SMALL:
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
@@ -427,7 +428,10 @@ class GrowingModels(PlaceMapper):
         known = keyframes.intrinsics is not None or bool(self._places or self._lenses.lens.fov_deg)
         found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
-            place = self._first_mapped(keyframes, pairs, rows, guess)
+            place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
+            # A change would leave the keypoints of those that were found behind.
+            if place and not found:
+                self._follow_shutter(place, keyframes, again=not self._places)
             if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
@@ -436,22 +440,6 @@ class GrowingModels(PlaceMapper):
                 if found[-1].convincing:
                     return place
         return self._attempts.best_of(found)
-
-    def _first_mapped(
-        self, keyframes: Keyframes, pairs: list[Pair], rows: range, guess: float
-    ) -> PlaceModel | None:
-        """Return what is `_mapped` from a first focal length, with its shutter corrected."""
-        place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
-        if place is None or not self._examines_shutter(place, keyframes, again=not self._places):
-            return place
-        if not self.readouts:
-            if not self._improves_shutter(place, keyframes):
-                return place
-            # An uncorrected model shows the shutter, but may be too wrong to be adjusted.
-            place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
-        if place is not None:
-            self._fit_shutter(place, keyframes)
-        return place
 
     def _mapped(
         self, keyframes: Keyframes, pairs: list[Pair], rows: range, cameras: list[Any]
@@ -464,12 +452,9 @@ class GrowingModels(PlaceMapper):
         self._converge(place, keyframes)
         return place
 
-    def _follow_shutter(self, place: PlaceModel, keyframes: Keyframes) -> None:
-        if self._examines_shutter(place, keyframes) and self._fit_shutter(place, keyframes):
-            self._lenses.update(place.model)
-
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        self._follow_shutter(place, keyframes)
+        if self._follow_shutter(place, keyframes):
+            self._lenses.update(place.model)
         lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
         # Places share their cameras.
         fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []

@@ -89,35 +89,32 @@ class PlaceMapper:
         self.readouts = self._shutter.readouts(keyframes)
         self.features = self._shutter.corrected(self._recorded, keyframes)
 
-    def _examines_shutter(
+    def _follow_shutter(
         self, place: PlaceModel, keyframes: Keyframes, *, again: bool = False
     ) -> bool:
-        """Return whether the duration of the readout is to be estimated from a place now."""
+        """Estimate the duration of the readout if that is due; return whether it has changed.
+
+        The keypoints of all places are then moved, and this one is adjusted.
+        """
         if not self._may_roll or keyframes.velocity is None:
             return False
-        shot = keyframes.shot[place.rows]
-        return self._shutter.due(int(shot[-1]), int(np.sum(shot == shot[-1])), again=again)
-
-    def _improves_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
-        """Change that duration by one step, and move all keypoints; return whether it was."""
-        shot, rows = int(keyframes.shot[place.rows[-1]]), place.rows
-        seconds, own = self._shutter.seconds(shot), rows[keyframes.shot[rows] == shot].tolist()
-        readouts = {row + 1: Readout.of(keyframes, row, seconds) for row in own}
-        if not self._shutter.take(shot, readout_step(place.model, readouts, place.loss_scale_px)):
+        shot = int(keyframes.shot[place.rows[-1]])
+        rows = [row for row in place.rows.tolist() if keyframes.shot[row] == shot]
+        if not self._shutter.due(shot, len(rows), again=again):
             return False
-        old, places = self.readouts, [place, *(one for one in self._places if one is not place)]
-        self._correct_features(keyframes)
-        move_keypoints([one.model for one in places], old, self.readouts)
-        for one in places:
-            # A pending adjustment would undo the correction, and the lens was judged without it.
-            one.adjustment, one.judged_at = None, 0
-        return True
-
-    def _fit_shutter(self, place: PlaceModel, keyframes: Keyframes) -> bool:
-        """Estimate that duration and adjust a place in turn; return whether it has changed."""
+        places = [place, *(one for one in self._places if one is not place)]
         for done in range(ROUNDS):
-            if not self._improves_shutter(place, keyframes):
+            seconds, old = self._shutter.seconds(shot), self.readouts
+            own = {row + 1: Readout.of(keyframes, row, seconds) for row in rows}
+            if not self._shutter.take(shot, readout_step(place.model, own, place.loss_scale_px)):
                 return done > 0
+            self._correct_features(keyframes)
+            for one in places:
+                move_keypoints(one.model, old, self.readouts)
+                # A pending adjustment would undo the correction.
+                one.adjustment = None
+            # The distortion was judged without it.
+            place.judged_at = 0
             place.converge(ROUGHLY_CONVERGED, refine_intrinsics=self._refines)
         return True
 

@@ -8,7 +8,7 @@ of its `Readout`. That is estimated by steps of Gauss-Newton, between adjustment
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -30,12 +30,12 @@ FEWEST, MOST = 4, 24
 """Numbers of images from which the duration is estimated, and of the newest ones that are used."""
 FOUND, IMPROVED = 0.03, 0.003
 """Shares of the squared residuals that a first duration must explain, and a later one."""
-SETTLED = 0.03
+SETTLED = 0.015
 """Relative change of the duration below which it stays."""
 SHORTEST_S, LONGEST_S = 0.001, 0.08
 """Range of its magnitude. A camera needs no longer than from one frame to the next."""
-OWN, SHARED = 6, 3
-"""Numbers of the unknowns of an image, and of those of all: focal length, distortion, duration."""
+OWN, SHARED = 6, 4
+"""Numbers of the unknowns of an image, and of those of all: three of the lens, and the duration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,20 +162,17 @@ def readout_step(
 
 
 def move_keypoints(
-    models: Iterable[pycolmap.Reconstruction],
-    old: Mapping[int, Readout],
-    new: Mapping[int, Readout],
+    model: pycolmap.Reconstruction, old: Mapping[int, Readout], new: Mapping[int, Readout]
 ) -> None:
-    """Correct the keypoints of models by new readouts instead of the old ones, by image id."""
-    for image in (image for model in models for image in model.images.values()):
+    """Correct the keypoints of a model by new readouts instead of the old ones, by image id."""
+    for image in model.images.values():
         before, after = old.get(image.image_id), new.get(image.image_id)
         if (before and before.seconds) == (after and after.seconds):
             continue
         xy = np.array([keypoint.xy for keypoint in image.points2D]).reshape(-1, 2)
         xy = before.recorded(xy) if before else xy
-        for keypoint, moved in zip(
-            image.points2D, after.corrected(xy) if after else xy, strict=True
-        ):
+        xy = after.corrected(xy) if after else xy
+        for keypoint, moved in zip(image.points2D, xy, strict=True):
             keypoint.xy = moved
 
 
@@ -194,16 +191,17 @@ def rectified(keyframes: Keyframes, readouts: Mapping[int, Readout]) -> Keyframe
 
 
 def _derivatives(xyz: Array) -> Array:
-    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 8].
+    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 9].
 
-    The unknowns are rotation, translation, focal length and distortion, all scaled to pixels.
+    The unknowns are rotation, translation, focal length, distortion and the shape of the pixels,
+    all scaled to pixels. Without the last, a squeezed image would be taken for a rolling shutter.
     """
     x, y = (xyz[:, :2] / xyz[:, 2:]).T
     near, zero = np.median(xyz[:, 2]) / xyz[:, 2], np.zeros_like(x)
     turn = np.array([[-x * y, 1 + x * x, -y], [-1 - y * y, x * y, x]])
     shift = np.array([[near, zero, -x * near], [zero, near, -y * near]])
     radial = np.array([[x], [y]])
-    blocks = [turn, shift, radial, (x * x + y * y) * radial]
+    blocks = [turn, shift, radial, (x * x + y * y) * radial, np.array([[x], [zero]])]
     return np.concatenate(blocks, axis=1).transpose(2, 0, 1)
 
 
