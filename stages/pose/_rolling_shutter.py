@@ -29,13 +29,16 @@ __all__ = ["RollingShutter", "Step", "move_keypoints", "readout_step", "rectifie
 FEWEST, MOST = 4, 24
 """Numbers of images from which the duration is estimated, and of the newest ones that are used."""
 FOUND, IMPROVED = 0.03, 0.003
-"""Shares of the squared residuals that a first duration must explain, and a later one."""
+"""Shares of the squared residuals that a first duration must explain, and a later one. Measured with
+a rolling shutter: 0.2 to 0.9 on rendered films, 0.06 and 0.12 on real clips. Without one: 0.003,
+and up to 0.026 with a slow zoom, something large that moves, or digital stabilization."""
 SETTLED = 0.015
 """Relative change of the duration below which it stays."""
-SHORTEST_S, LONGEST_S = 0.001, 0.08
-"""Range of its magnitude. A camera needs no longer than from one frame to the next."""
-OWN, SHARED = 6, 4
-"""Numbers of the unknowns of an image, and of those of all: three of the lens, and the duration."""
+SHORTEST_S, LONGEST_S = 0.003, 0.08
+"""Range of its magnitude. Squeezed pixels and a wrong principal point gave up to 2.6 ms. A camera
+needs no longer than from one frame to the next."""
+OWN, SHARED = 6, 3
+"""Numbers of the unknowns of an image, and of those of all: focal length, distortion, duration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,17 +194,16 @@ def rectified(keyframes: Keyframes, readouts: Mapping[int, Readout]) -> Keyframe
 
 
 def _derivatives(xyz: Array) -> Array:
-    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 9].
+    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 8].
 
-    The unknowns are rotation, translation, focal length, distortion and the shape of the pixels,
-    all scaled to pixels. Without the last, a squeezed image would be taken for a rolling shutter.
+    The unknowns are rotation, translation, focal length and distortion, all scaled to pixels.
     """
     x, y = (xyz[:, :2] / xyz[:, 2:]).T
     near, zero = np.median(xyz[:, 2]) / xyz[:, 2], np.zeros_like(x)
     turn = np.array([[-x * y, 1 + x * x, -y], [-1 - y * y, x * y, x]])
     shift = np.array([[near, zero, -x * near], [zero, near, -y * near]])
     radial = np.array([[x], [y]])
-    blocks = [turn, shift, radial, (x * x + y * y) * radial, np.array([[x], [zero]])]
+    blocks = [turn, shift, radial, (x * x + y * y) * radial]
     return np.concatenate(blocks, axis=1).transpose(2, 0, 1)
 
 
