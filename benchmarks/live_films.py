@@ -124,7 +124,9 @@ def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     """Return one of the `VARIED` films, after writing it if it is not there."""
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
-        encode(unfinished, _rolling(film) if name.startswith(ROLLING) else _narrowed(film), bframes=0)
+        encode(
+            unfinished, _rolling(film) if name.startswith(ROLLING) else _narrowed(film), bframes=0
+        )
         unfinished.replace(video)
     return replace(film, name=name, path=video)
 

@@ -8,7 +8,7 @@ keyframe, compressed as JPEG, and they arrive one by one with the options of pre
 `--readout-ms`, the camera has a rolling shutter; `--uncorrected` leaves that as it is.
 
 A place is wrong if, in its last state, its focal length is off by more than 5 % or its trajectory
-by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once.
+by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once; with a shutter, 0.5.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ import cv2
 import numpy as np
 
 from benchmarks.continued import measured
-from pipeline.contract import Context, Keyframes, Views
+from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.worker.allocator import keep_freed
 from stages.pose import odometry
 from stages.pose._places import select
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.films import around, film
 from tests.support.scenes.paths import Segment, with_turn_radius
-from tests.support.scenes.rolling import rolling, unsteady
+from tests.support.scenes.rolling import recorded, some_frames, unsteady
 from tests.support.scenes.rooms_in_a_row import AGAIN, BACK, THERE, rooms_in_a_row, walk
 from tests.support.scenes.staged import Staged, staged
 
@@ -117,24 +117,21 @@ class Result:
         return any(focal > WRONG_FOCAL or off > WRONG_PERCENT for _, focal, off in self.places)
 
 
+def _compressed(image: Array) -> Array:
+    coded = cv2.imencode(".jpg", image, [cv2.IMWRITE_JPEG_QUALITY, JPEG_QUALITY])[1]
+    return np.asarray(cv2.imdecode(coded, cv2.IMREAD_COLOR))
+
+
 def keyframes_of(whole: Staged, readout_s: float = 0.0) -> tuple[Keyframes, Staged]:
     """Return the keyframes of a film, and the film of only these."""
-    every, path = slice(None, None, EVERY), whole.path
-    path = replace(
-        path,
-        pts_ns=path.pts_ns[every],
-        T_world_camera=path.T_world_camera[every],
-        focal_px=path.focal_px[every],
-    )
-    some = replace(whole, path=path)
-    quality = [cv2.IMWRITE_JPEG_QUALITY, JPEG_QUALITY]
-    images = [
-        rolling(whole, EVERY * n, image, readout_s) if readout_s else image
-        for n, image in enumerate(some.images)
-    ]
-    coded = [cv2.imencode(".jpg", image, quality)[1] for image in images]
+    some = some_frames(whole, slice(None, None, EVERY))
+    if readout_s:
+        images, velocity = recorded(whole, EVERY, readout_s, _compressed)
+    else:
+        images, velocity = np.stack([*map(_compressed, some.images)]), None
     keyframes = Keyframes(
-        images=np.stack([cv2.imdecode(one, cv2.IMREAD_COLOR) for one in coded]),
+        images=images,
+        velocity=velocity,
         pts_ns=some.pts_ns,
         index=np.arange(len(some)),
         sharpness=np.ones(len(some), np.float32),

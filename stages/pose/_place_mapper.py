@@ -5,8 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-import numpy as np
-
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED

@@ -29,9 +29,9 @@ __all__ = ["RollingShutter", "Step", "move_keypoints", "readout_step", "rectifie
 FEWEST, MOST = 4, 24
 """Numbers of images from which the duration is estimated, and of the newest ones that are used."""
 FOUND, IMPROVED = 0.03, 0.003
-"""Shares of the squared residuals that a first duration must explain, and a later one. Measured with
-a rolling shutter: 0.2 to 0.9 on rendered films, 0.06 and 0.12 on real clips. Without one: 0.003,
-and up to 0.026 with a slow zoom, something large that moves, or digital stabilization."""
+"""Shares of the squared residuals that a first duration must explain, and a later one. Measured
+with a rolling shutter: 0.2 to 0.9 on rendered films, 0.06 and 0.12 on real clips. Without one:
+0.003, and up to 0.026 with a slow zoom, something large that moves, or digital stabilization."""
 SETTLED = 0.015
 """Relative change of the duration below which it stays."""
 SHORTEST_S, LONGEST_S = 0.003, 0.08

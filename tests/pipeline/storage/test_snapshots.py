@@ -34,12 +34,15 @@ from pipeline.contract import (
     Motion,
     Overlay,
     Scores,
+    Source,
     Stage,
     Tracks,
     Warn,
 )
 from pipeline.contract.stage import find, iterate, models, options_of, ports
 from pipeline.storage.snapshots import Snapshots
+from pipeline.worker import ClipMetadata
+from pipeline.worker.clip_source import ClipSource
 from stages.decode._file.demuxer import Demuxer
 from tests.support import results
 from tests.support.media import Reported, numbered, read, write_video
@@ -488,7 +491,7 @@ SAMPLERS = {
 
 def sampler(model: str) -> Stage[Any]:
     stage = find("sample", model)(options_of("sample", model)(**SAMPLERS[model]))
-    stage.open(Context(seed=3))
+    stage.open(Context(seed=3, grows=True))
     return stage
 
 
@@ -526,6 +529,17 @@ def test_a_sampler_goes_on_from_every_clip(
         kept.save(n, state)
         rest = taken(films / name, model, Snapshots(tmp_path / "snapshots").load(n)[0])
         assert same([clip for clip, _ in rest], clips[n + 1 :]), f"after clip {n}"
+
+
+def test_a_clip_that_is_decoded_again_has_the_frames_around_its_own(films: Path) -> None:
+    path = films / "film.mp4"
+    decode = find("decode", "pyav")(options_of("decode", "pyav")())
+    decode.open(Context())
+    source = ClipSource(decode, sampler("adaptive"), Source(uri=str(path), shown="", name="film"))
+    for clip, _ in taken(path, "adaptive"):
+        assert clip.adjacent is not None
+        assert same([source.redecode(ClipMetadata.of(clip))], [clip])
+    source.close()
 
 
 def test_going_on_decodes_a_group_and_not_the_film(

@@ -117,6 +117,24 @@ def test_cuts_part_the_shots_and_their_last_frames_are_kept() -> None:
         assert spans == {clip.shot}
 
 
+def test_for_a_growing_place_the_same_frames_come_with_those_around_them() -> None:
+    pictures = pan(scene(4), 25, 2) + pan(scene(5), 25, 0) + pan(scene(6), 25, 14)
+    for i in range(0, 50, 3):
+        # An earlier, sharper frame is selected then.
+        pictures[i : i + 2] = [cv2.GaussianBlur(one, (0, 0), 2) for one in pictures[i : i + 2]]
+    plain = sample(Film(pictures, fps=25), "adaptive")
+    clips = sample(Film(pictures, fps=25), "adaptive", grows=True)
+    assert all(clip.adjacent is None for clip in plain)
+    assert [clip.clip for clip in clips] == [clip.clip for clip in plain]
+    assert taken(clips) == taken(plain)
+    for clip in clips:
+        first = 25 * clip.shot
+        around = np.clip(clip.index[:, None] + [-1, 1], first, first + 24)
+        assert np.array_equal(clip.adjacent_ns, around * 40_000_000)
+        previews = [[Gray(i, 0, pictures[i]).luma(160) for i in two] for two in around]
+        assert np.array_equal(clip.adjacent, previews)
+
+
 def test_a_flash_is_no_cut() -> None:
     pictures = pan(scene(7), 50, 1)
     pictures[20] = np.full_like(pictures[20], 250)

@@ -1,11 +1,14 @@
 """Films through a rolling shutter, resampled from those of a global one with their true depth."""
 
+from collections.abc import Callable
 from dataclasses import replace
 
 import cv2
 import numpy as np
 from scipy.spatial.transform import Rotation
 
+from pipeline.contract import ADJACENT_WIDTH_PX
+from stages.keyframe._velocity import image_velocity
 from tests.support.scenes.paths import TREMOR_RAD, tremor
 from tests.support.scenes.staged import Staged
 
@@ -13,6 +16,7 @@ READOUT_S = 0.025
 """Time from the first to the last line, as of a webcam."""
 COLUMNS = 160
 """Width at which the motion of the pixels is computed."""
+Coded = Callable[[np.ndarray], np.ndarray]
 
 
 def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_S) -> np.ndarray:
@@ -34,6 +38,33 @@ def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_
     pixels = np.stack(np.meshgrid(np.arange(film.width), np.arange(film.height)), axis=-1)
     source = (pixels + cv2.resize(flow, (film.width, film.height))).astype(np.float32)
     return cv2.remap(image, source, None, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
+
+
+def recorded(
+    film: Staged, every: int, readout_s: float = READOUT_S, coded: Coded = np.asarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return `Keyframes.images` and `velocity` of every so-manieth frame, after a compression."""
+    images, velocity = [], []
+    for i in range(0, len(film), every):
+        frames = [max(i - 1, 0), i, min(i + 1, len(film) - 1)]
+        before, image, after = (
+            coded(rolling(film, n, one, readout_s))
+            for n, one in zip(frames, some_frames(film, frames).images, strict=True)
+        )
+        small = ADJACENT_WIDTH_PX, ADJACENT_WIDTH_PX * film.height // film.width
+        gray = (cv2.cvtColor(one, cv2.COLOR_RGB2GRAY) for one in (before, after))
+        adjacent = np.stack([cv2.resize(one, small, interpolation=cv2.INTER_AREA) for one in gray])
+        between_s = np.ptp(film.pts_ns[frames]) / 1e9
+        images.append(image)
+        velocity.append(image_velocity(adjacent, between_s, (film.width, film.height)))
+    return np.stack(images), np.stack(velocity)
+
+
+def some_frames(film: Staged, frames: list[int] | slice) -> Staged:
+    """Return the film of only some frames, in which nothing may move but the camera."""
+    names = "pts_ns", "T_world_camera", "focal_px"
+    some = {name: getattr(film.path, name)[frames] for name in names}
+    return replace(film, path=replace(film.path, **some))
 
 
 def unsteady(film: Staged, jitter: float, seed: int = 0) -> Staged:
