@@ -58,6 +58,7 @@ class Assembler:
         ignored = [mask for mask in (self._fixed, invalid) if mask is not None]
         if masks is not None and len(masks.moving) != len(frames.images):
             masks = None
+        between_ns = 0 if frames.adjacent_ns is None else int(np.ptp(frames.adjacent_ns[t]))
         return CandidateFrame(
             image=frames.images[t],
             pts_ns=int(frames.pts_ns[t]),
@@ -75,9 +76,7 @@ class Assembler:
             right=None if frames.right is None else frames.right[t],
             classes=None if masks is None else self._classes.of(masks, t),
             adjacent=None if frames.adjacent is None else frames.adjacent[t],
-            adjacent_s=0.0
-            if frames.adjacent_ns is None
-            else int(np.ptp(frames.adjacent_ns[t])) / 1e9,
+            adjacent_s=between_ns / 1e9,
         )
 
     def keyframes(

@@ -226,8 +226,11 @@ class Model(Stage[Config]):
         self._carry_over = CarryOver.restored(carry_over)
         self._shot_detector = ShotDetector.restored(cuts, previews)
         self._selection = SelectionState.restored(selection, previews)
-        carried = self._carry_over.frames
-        return list(self._selected((with_shot(previews[i], shot), v) for i, v, shot in carried))
+        carried = [
+            (with_shot(previews[index], shot), sharpness)
+            for index, sharpness, shot in self._carry_over.frames
+        ]
+        return list(self._selected(carried))
 
     def _selected(
         self, chosen: Iterable[tuple[Preview, float]], first_shot: int = 0
