@@ -69,9 +69,9 @@ def test_small_pictures_travel_with_the_call():
 
 
 def test_a_call_has_room_for_every_array_that_may_be_large():
-    assert slots([Frames]) == 4
+    assert slots([Frames]) == 5
     assert slots([Motion]) == 2
-    assert slots([Frames, Motion]) == 6
+    assert slots([Frames, Motion]) == 7
     assert slots([Actions]) == len(Actions.SPEC)
     assert slots([DepthMaps]) == MOST_PLACES
 
