@@ -341,8 +341,7 @@ class GrowingModels(PlaceMapper):
             place.settle(refine_intrinsics=self._refines)
         elif closed or outdated or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
-        if self._follow_shutter(place, keyframes):
-            self._lenses.update(place.model)
+        self._follow_shutter(place, keyframes)
         if self._exact and count <= SMALL:
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
@@ -431,7 +430,7 @@ class GrowingModels(PlaceMapper):
             place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
             # A change would leave the keypoints of those that were found behind.
             if place and not found:
-                self._follow_shutter(place, keyframes, again=not self._places)
+                self._fit_shutter(place, keyframes, again=not self._places)
             if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
@@ -453,8 +452,7 @@ class GrowingModels(PlaceMapper):
         return place
 
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        if self._follow_shutter(place, keyframes):
-            self._lenses.update(place.model)
+        self._follow_shutter(place, keyframes)
         lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
         # Places share their cameras.
         fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []

@@ -85,11 +85,9 @@ class PlaceMapper:
 
     def _correct_features(self, keyframes: Keyframes) -> None:
         self.readouts = self._shutter.readouts(keyframes)
-        self.features = self._shutter.corrected(self._recorded, keyframes)
+        self.features = self._shutter.corrected(self._recorded, keyframes, self.readouts)
 
-    def _follow_shutter(
-        self, place: PlaceModel, keyframes: Keyframes, *, again: bool = False
-    ) -> bool:
+    def _fit_shutter(self, place: PlaceModel, keyframes: Keyframes, *, again: bool = False) -> bool:
         """Estimate the duration of the readout if that is due; return whether it has changed.
 
         The keypoints of all places are then moved, and this one is adjusted.
@@ -115,6 +113,11 @@ class PlaceMapper:
             place.judged_at = 0
             place.converge(ROUGHLY_CONVERGED, refine_intrinsics=self._refines)
         return True
+
+    def _follow_shutter(self, place: PlaceModel, keyframes: Keyframes) -> None:
+        """Do the same for a place that was accepted, whose lens later keyframes begin with."""
+        if self._fit_shutter(place, keyframes):
+            self._lenses.update(place.model)
 
     def _follow_zoom(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int

@@ -7,7 +7,7 @@ middle line. Lines run along the longer side, also in a video that was turned up
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Self
 
 import cv2
@@ -38,10 +38,6 @@ class Readout:
         assert keyframes.velocity is not None
         height, width = keyframes.images.shape[1:3]
         return cls(seconds, keyframes.velocity[row], (width, height))
-
-    def lasting(self, seconds: float) -> Self:
-        """Return that of the same image with another duration."""
-        return replace(self, seconds=seconds)
 
     def shift(self, xy: Array) -> Array:
         """Return how far the pixels [N, 2] or [H, W, 2] of the recorded image were moved, px."""

@@ -74,10 +74,11 @@ class RollingShutter:
         seconds = enumerate(map(self.seconds, keyframes.shot.tolist()))
         return {row + 1: Readout.of(keyframes, row, one) for row, one in seconds if one}
 
-    def corrected(self, features: list[Features], keyframes: Keyframes) -> list[Features]:
+    def corrected(
+        self, features: list[Features], keyframes: Keyframes, readouts: Mapping[int, Readout]
+    ) -> list[Features]:
         """Return the features of all keyframes as a global shutter would have recorded them."""
         before, self._corrected = self._corrected, {}
-        readouts = self.readouts(keyframes)
         features = list(features) if readouts else features
         for image_id, readout in readouts.items():
             some, index = features[image_id - 1], int(keyframes.index[image_id - 1])
@@ -142,7 +143,7 @@ def readout_step(
     for image, there, seen in zip(images, np.split(xyz, starts), np.split(xy, starts), strict=True):
         readout = readouts[image.image_id]
         projected.append(np.reshape(image.camera.img_from_cam(there), (-1, 2)))
-        speed.append(readout.lasting(1.0).shift(readout.recorded(seen)))
+        speed.append(replace(readout, seconds=1.0).shift(readout.recorded(seen)))
     residual = xy - np.concatenate(projected)
     weight = np.nan_to_num((np.sum(residual**2, axis=1) + scale_px**2) ** -0.5)
     target = (np.nan_to_num(residual) * weight[:, None]).ravel()
