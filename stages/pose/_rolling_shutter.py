@@ -24,7 +24,7 @@ from stages.pose._undistortion import RESAMPLED, Resampling
 
 pycolmap, sparse = later("pycolmap"), later("scipy.sparse")
 
-__all__ = ["RollingShutter", "Step", "move_keypoints", "readout_step", "rectified"]
+__all__ = ["RollingShutter", "ReadoutStep", "move_keypoints", "readout_step", "rectified"]
 
 FEWEST, MOST = 4, 24
 """Numbers of images from which the duration is estimated, and of the newest ones that are used."""
@@ -42,7 +42,7 @@ OWN, SHARED = 6, 3
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ReadoutStep:
     """A change of the duration of the readout."""
 
     seconds: float
@@ -97,7 +97,7 @@ class RollingShutter:
             self._examined = shot, count
         return due
 
-    def take(self, shot: int, step: Step) -> bool:
+    def take(self, shot: int, step: ReadoutStep) -> bool:
         """Change the duration in a shot, if the step is significant; return whether it is."""
         old = self.seconds(shot)
         new = old + step.seconds if abs(old + step.seconds) >= SHORTEST_S else 0.0
@@ -124,7 +124,7 @@ class RollingShutter:
 
 def readout_step(
     model: pycolmap.Reconstruction, readouts: Mapping[int, Readout], scale_px: float
-) -> Step:
+) -> ReadoutStep:
     """Return the step of Gauss-Newton for the duration, with poses, points and lens left free.
 
     Args:
@@ -136,7 +136,7 @@ def readout_step(
     images = [model.image(image_id) for image_id in arrays.image_id.tolist()]
     point, view, _, xy = arrays.observations()
     if not len(point):
-        return Step(0.0, 0.0)
+        return ReadoutStep(0.0, 0.0)
     T, starts = poses_of(images)[view], np.searchsorted(view, np.arange(1, len(images)))
     xyz = np.einsum("nij,nj->ni", T[:, :3, :3], arrays.points[point]) + T[:, :3, 3]
     projected, speed = [], []
@@ -162,7 +162,7 @@ def readout_step(
     gradient = cameras.T @ target - reduced @ (points.T @ target)
     covariance = np.linalg.inv(hessian + 1e-6 * np.eye(len(hessian)))[-1]
     seconds = float(covariance @ gradient)
-    return Step(seconds, float(seconds**2 / covariance[-1] / max(target @ target, 1e-12)))
+    return ReadoutStep(seconds, float(seconds**2 / covariance[-1] / max(target @ target, 1e-12)))
 
 
 def move_keypoints(
