@@ -139,7 +139,8 @@ def _narrowed(film: Filmed) -> list[Array]:
 
 def _rolling(film: Filmed) -> list[Array]:
     scene = FILMS[film.name](640)
-    return [rolling(scene, i, image) for i, image in enumerate(scene.images)]
+    # A served camera rests on the first image.
+    return [rolling(scene, i, image) if i else image for i, image in enumerate(scene.images)]
 
 
 def surface(film: Staged, columns: int = COLUMNS) -> tuple[Array, Array, Array]:

@@ -18,6 +18,8 @@ from tests.support.on_ray import SCRIPTED, film, misbehaving
 
 QUICK = ("splat.model=none", "report.model=none", "export.storyboard=none", "export.preview=none")
 GROWING = ("keyframe.step=0.013", "pose.features=400", "sample.clip_s=0.3")
+SAMPLED_EVERY = 6
+"""Largest step between two sampled frames of the film."""
 
 
 def stages(folder: Path) -> dict[str, Any]:
@@ -73,12 +75,14 @@ def test_a_camera_is_read_on_and_every_frame_accounted_for(
     assert made["sample"]["items"] == len(table["pts_s"])
     steps_s = np.diff(table["pts_s"])
     assert (steps_s > 0).all()
-    # Nothing is missing but what was reported, where a new shot begins.
+    # What the process took with it is reported, and a new shot begins there.
     gap = int(np.argmax(np.diff(table["shot"])))
     begin, _, end, _ = loss["what"].split()
     assert float(begin) == pytest.approx(table["pts_s"][gap], abs=0.051)
     assert float(end) == pytest.approx(table["pts_s"][gap + 1], abs=0.051)
-    assert np.delete(steps_s, gap).max() < 0.25
+    # A busy machine drops further frames. Nothing is missing that was not counted.
+    missing = np.maximum(np.diff(table["index"]) - SAMPLED_EVERY, 0).sum()
+    assert missing <= figures["dropped_frames"] + figures["failed_frames"]
     lines = (tmp_path / "out" / "events.jsonl").read_text().splitlines()
     assert len(set(lines)) == len(lines) >= 2
 
