@@ -139,8 +139,9 @@ def _narrowed(film: Filmed) -> list[Array]:
 
 def _rolling(film: Filmed) -> list[Array]:
     scene = FILMS[film.name](640)
-    # A served camera rests on the first image.
-    return [rolling(scene, i, image) if i else image for i, image in enumerate(scene.images)]
+    bent = [rolling(scene, i, image) for i, image in enumerate(scene.images)]
+    # A served camera rests on the first image. A second one shows that in the file as well.
+    return [scene.images[0]] * 2 + bent[2:]
 
 
 def surface(film: Staged, columns: int = COLUMNS) -> tuple[Array, Array, Array]:
