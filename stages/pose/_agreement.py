@@ -24,7 +24,7 @@ from stages.pose._epipolar import essential, sampson
 from stages.pose._matching import Pair
 from stages.pose._model_arrays import ModelArrays, poses_of
 
-__all__ = ["NEAR", "Agreement", "PosedFeatures", "agreement", "posed_features"]
+__all__ = ["NEAR", "Agreement", "PosedFeatures", "agreement", "line_distances_px", "posed_features"]
 
 EXPLAINED_PX = 4.0
 """Maximum distance from the prediction at which COLMAP keeps an observation."""
@@ -269,7 +269,7 @@ def agreement(posed: PosedFeatures, pairs: list[Pair]) -> Agreement:
         i, j = view.get(pair.i), view.get(pair.j)
         if i is not None and j is not None and abs(i - j) <= NEAR:
             across[min(i, j) : max(i, j)] += _contradicted(posed, i, j, pair.inliers)
-            distance_px.append(_line_distances_px(posed, i, j, pair.inliers))
+            distance_px.append(line_distances_px(posed, i, j, pair.inliers))
             held_out.append(
                 (posed.point[i][pair.inliers[:, 0]] < 0) & (posed.point[j][pair.inliers[:, 1]] < 0)
             )
@@ -311,7 +311,7 @@ def _held_out_off(distance_px: Array, held_out: Array) -> float:
     return float(off.sum() / held_out.sum()) if off.mean() > LEAST_OFF else 0.0
 
 
-def _line_distances_px(posed: PosedFeatures, i: int, j: int, matches: Array) -> Array:
+def line_distances_px(posed: PosedFeatures, i: int, j: int, matches: Array) -> Array:
     """Return the distances [M] of matches from the epipolar lines of two views."""
     T = posed.T_camera_world[j] @ invert(posed.T_camera_world[i])
     a, b = posed.rays[i][matches[:, 0]], posed.rays[j][matches[:, 1]]

@@ -24,6 +24,9 @@ __all__ = ["Doubts", "LensDoubts", "stretch_warning"]
 
 LEAST_IMAGES = 8
 """Number of images from which a model is examined. Before, its focal length still changes."""
+BEFORE = 4
+"""Number of earlier images that are examined with the new ones, after every so many. The very
+newest have few points, which may fit a wrong pose."""
 WHOLE_SHARE = 0.125
 """Share of new images from which a model is examined as a whole again."""
 UNSUSPECTED_SHARE = 0.5
@@ -81,11 +84,11 @@ class Doubts:
             self._suspect |= bool(self._text)
         new = int(np.sum(index > self._examined))
         if new and len(index) >= LEAST_IMAGES:
-            self._examined = int(index[-1])
+            self._examined, before = int(index[-1]), BEFORE if len(index) % BEFORE < new else 1
             self._suspect = (
                 self._suspect
                 or bool(self._text)
-                or agreement(posed_features(model, arrays.newest(new + 1)), pairs).doubtful
+                or agreement(posed_features(model, arrays.newest(new + before)), pairs).doubtful
             )
         due = WHOLE_SHARE if self._suspect else UNSUSPECTED_SHARE
         if len(index) >= LEAST_IMAGES and np.mean(index > self._examined_whole) >= due:

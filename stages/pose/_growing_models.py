@@ -58,7 +58,7 @@ from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._refinement import SmoothedImages
 from stages.pose._rolling_shutter import RollingShutter
 from stages.pose._same_place import show_one_place
-from stages.pose._turns import turns_on_the_spot
+from stages.pose._turns import contradicts_turn, turns_on_the_spot
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -324,6 +324,10 @@ class GrowingModels(PlaceMapper):
             return False
         young = self._exact and count < YOUNG
         self._extend(place, mapper, keyframes, row, adjust=not young)
+        if place.turned and contradicts_turn(place.model, row + 1, self.pairs):
+            # The steps begin a place of their own, which may be joined with this one.
+            place.take_out([row])
+            return False
         posed = self._posed()
         for other in sorted(partners(self.pairs, row)):
             if other not in posed and row - RETRIED <= other < row:

@@ -93,7 +93,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 23
+    version = 24
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:

@@ -24,7 +24,7 @@ from stages.pose._undistortion import RESAMPLED, Resampling
 
 pycolmap, sparse = later("pycolmap"), later("scipy.sparse")
 
-__all__ = ["RollingShutter", "ReadoutStep", "move_keypoints", "readout_step", "rectified"]
+__all__ = ["ReadoutStep", "RollingShutter", "move_keypoints", "readout_step", "rectified"]
 
 FEWEST, MOST = 4, 24
 """Numbers of images from which the duration is estimated, and of the newest ones that are used."""

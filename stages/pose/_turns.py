@@ -20,15 +20,16 @@ from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._adjustment import solve_locally
+from stages.pose._agreement import line_distances_px, posed_features
 from stages.pose._mapping import MIN_ANGLE_DEG, POSE_INLIERS
 from stages.pose._matching import EPIPOLAR_PX, Pair
-from stages.pose._model_arrays import poses_of
+from stages.pose._model_arrays import ModelArrays, poses_of
 from stages.pose._place_model import PlaceModel
 from stages.pose._window import FITS, LocalWindow, nearest_images, world_rays
 
 pycolmap = later("pycolmap")
 
-__all__ = ["follow_turn", "is_supported", "restore_turns", "turns_on_the_spot"]
+__all__ = ["contradicts_turn", "follow_turn", "is_supported", "restore_turns", "turns_on_the_spot"]
 
 RADIUS = 0.08
 """Radius of a turn, as a share of the depth, below which it is on the spot. Measured in rendered
@@ -64,6 +65,9 @@ ADJUSTED, FIXED = 8, 3
 """Number of images that are adjusted with a new one, and minimum number of the others."""
 COMPARED, LEAST_COMMON = 4, 30
 """Number of neighbors in which a pure rotation is tested, and the points that this needs."""
+FIRST_STEPS, WORSE = 2, 4.0
+"""Number of images after a turn that test its depth, and the factor by which their matches may fit
+worse than those before. Measured: below 1.5 in rendered rooms; with a wrong relief 4 to over 10."""
 
 
 def turns_on_the_spot(model: pycolmap.Reconstruction, image_id: int) -> bool:
@@ -147,6 +151,28 @@ def is_supported(model: pycolmap.Reconstruction, image_id: int, pairs: list[Pair
         rays /= np.linalg.norm(rays, axis=1, keepdims=True)
         wide += (rays @ rays.T).min() < np.cos(np.radians(MIN_ANGLE_DEG))
     return bool(wide >= POSE_INLIERS)
+
+
+def contradicts_turn(model: pycolmap.Reconstruction, image_id: int, pairs: list[Pair]) -> bool:
+    """Return whether an image is among the first steps after a turn, and shows its depth as wrong.
+
+    The images of a turn also fit a relief that is too flat or inverted. A pose that was found from
+    such points puts its matches off their epipolar lines, and no adjustment repairs that.
+    """
+    ids = nearest_images(model, image_id, 1 + COMPARED)
+    turns = [turns_on_the_spot(model, one) for one in ids[: 1 + FIRST_STEPS]]
+    if turns[0] or not any(turns):
+        return False
+    posed = posed_features(model, ModelArrays.of(model).of_images(np.sort(ids)))
+    view = {row: v for v, row in enumerate(posed.keyframe.tolist())}
+    own, others = list[Array](), list[Array]()
+    for pair in pairs:
+        if pair.i in view and pair.j in view:
+            distance_px = line_distances_px(posed, view[pair.i], view[pair.j], pair.inliers)
+            (own if image_id - 1 in (pair.i, pair.j) else others).append(distance_px)
+    if not (own and others):
+        return False
+    return bool(np.median(np.concatenate(own)) > WORSE * np.median(np.concatenate(others)))
 
 
 def _matched(image_id: int, pairs: list[Pair]) -> int:

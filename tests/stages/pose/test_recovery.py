@@ -72,18 +72,22 @@ def test_images_that_no_model_fits_are_no_zoom_and_are_seldom_mapped_again(
 
 
 @pytest.mark.slow
-def test_earlier_images_that_come_to_disagree_are_reported(walk: Truth) -> None:
+@pytest.mark.parametrize(("image_id", "wrong_from", "until_count"), [(3, 9, 17), (9, 12, 13)])
+def test_earlier_images_that_come_to_disagree_are_reported(
+    walk: Truth, image_id: int, wrong_from: int, until_count: int
+) -> None:
+    """Recent ones are found within a few keyframes, and all when the place has doubled."""
     shown, doubts = keyframes_of(walk, 1), Doubts()
     models = GrowingModels(
         features=800, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
     )
     texts = []
-    for count in range(8, len(shown.index) + 1):
+    for count in range(8, until_count):
         models.add(some := until(shown, count))
         model = copy(models.all[0])
-        if count > 8:
+        if count >= wrong_from:
             turn = pycolmap.Rigid3d(pycolmap.Rotation3d(np.array([0.005, 0, 0])), np.zeros(3))
-            model.frame(3).rig_from_world = turn * model.image(3).cam_from_world()
+            model.frame(image_id).rig_from_world = turn * model.image(image_id).cam_from_world()
         texts.append(doubts.warning(model, ModelArrays.of(model), models.pairs, some))
     assert not texts[0]
     assert "not reliable" in texts[-1]

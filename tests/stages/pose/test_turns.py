@@ -2,17 +2,21 @@
 
 import subprocess
 import sys
+from copy import copy
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
 import cv2
 import numpy as np
+import pycolmap
 import pytest
 
 from pipeline.contract import Context, Keyframes, Views
-from stages.pose import colmap, odometry
+from stages.pose import _turns, colmap, odometry
+from stages.pose._growing_models import GrowingModels
 from stages.pose._places import select
+from stages.pose._turns import contradicts_turn
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import encode, trajectory_error
 from tests.support.scenes.films import film
@@ -102,6 +106,33 @@ def test_a_turn_before_the_first_walk_gets_poses_but_no_points() -> None:
 def test_a_tripod_carries_no_scale(seed: int) -> None:
     keyframes, _ = filmed(0.0, 0.0, seed)
     assert followed(opened(), keyframes).index[0] in TURN
+
+
+def test_a_step_after_a_turn_must_fit_its_matches() -> None:
+    keyframes, _ = filmed(0.0)
+    models = GrowingModels(
+        features=800, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
+    )
+    tilt = pycolmap.Rigid3d(pycolmap.Rotation3d(np.array([0.002, 0, 0])), np.zeros(3))
+    for image_id, first_step in ((TURN.stop + 1, True), (len(keyframes.index), False)):
+        models.add(select(keyframes, keyframes.index < image_id))
+        model = copy(models.all[0])
+        assert not contradicts_turn(model, image_id, models.pairs)
+        model.frame(image_id).rig_from_world = tilt * model.image(image_id).cam_from_world()
+        assert contradicts_turn(model, image_id, models.pairs) == first_step
+
+
+def test_steps_that_contradict_a_turn_begin_a_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    keyframes, truth = filmed(0.0)
+    monkeypatch.setattr(_turns, "WORSE", 0.0)
+    stage = opened()
+    turned = followed(stage, select(keyframes, keyframes.index < TURN.stop + 2))
+    assert turned.index[-1] in TURN
+    views = followed(stage, keyframes)
+    walked = views.index >= TURN.stop
+    assert views.index[walked].tolist() == keyframes.index[TURN.stop :].tolist()
+    error = trajectory_error(views.T_world_camera[walked], truth[views.index[walked]])
+    assert error.percent < BAR_PERCENT
 
 
 def test_the_principal_point_is_found_in_a_turn() -> None:
