@@ -29,8 +29,11 @@ DRIFTING, NARROW = "drifting", 616
 drift as with a real lens, and the loop has something to correct."""
 ROLLING = "rolling-"
 """Beginning of the names of the films with a rolling shutter."""
+REPEATED = ROLLING + "repeated"
+"""Name of the one in which every fourth frame is shown twice, as from 24 to 30 fps."""
 VARIED = {
     DRIFTING: "corridor",
+    REPEATED: "loop",
     **{ROLLING + name: name for name in ("arc", "loop", "corridor", "shaken", "pan", "person")},
 }
 """The film that each of these is made from."""
@@ -122,13 +125,22 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
 
 def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     """Return one of the `VARIED` films, after writing it if it is not there."""
+    slower = 1.25 if name == REPEATED else 1.0
+    shown = (np.arange(int(slower * len(film.pts_s))) / slower).astype(np.int64)
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
-        encode(
-            unfinished, _rolling(film) if name.startswith(ROLLING) else _narrowed(film), bframes=0
-        )
+        images = _rolling(film) if name.startswith(ROLLING) else _narrowed(film)
+        encode(unfinished, [images[i] for i in shown], bframes=0)
         unfinished.replace(video)
-    return replace(film, name=name, path=video)
+    return replace(
+        film,
+        name=name,
+        path=video,
+        pts_s=np.arange(len(shown)) / 30,
+        T_world_camera=film.T_world_camera[shown],
+        first_s=slower * film.first_s,
+        twice_s=slower * film.twice_s,
+    )
 
 
 def _narrowed(film: Filmed) -> list[Array]:

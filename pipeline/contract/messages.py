@@ -212,7 +212,7 @@ class Frames(SensorData):
     """Number of leading frames that are also in the previous clip of the shot."""
     adjacent: Annotated[Array | None, Spec("uint8", "T 2 h w")] = None
     """`DecodedFrame.luma(ADJACENT_WIDTH_PX)` of the frames of the source just before and after each
-    one, or its own where the shot has none. None if the sampler does not provide them."""
+    one, or its own where the shot has none or a copy. None if the sampler does not provide them."""
     adjacent_ns: Annotated[Array | None, Spec("int64", "T 2")] = None
     """Their presentation times, ns."""
 

@@ -236,7 +236,10 @@ class StructureFromMotion(ColmapStage[C]):
         if place.twins:
             self.warn(twins_warning(place.twins))
         if verdict.doubtful:
-            self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
+            why = verdict.reason(place.keyframes.pts_ns)
+            if verdict.bent and not (self.context.grows or place.keyframes.names):
+                why += "; pose.model=odometry corrects a rolling shutter"
+            self.lost("reliable poses", why)
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
         self._warn_of_camera(place.model, views, place.keyframes)
         self._warn_of_prior(place.model, place.keyframes)

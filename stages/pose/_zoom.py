@@ -20,6 +20,7 @@ from stages.pose._features import Features
 from stages.pose._mapping import FOCAL_RATIOS, POSE_ERROR_PX
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence, has_parallax
+from stages.pose._turns import turns_on_the_spot
 
 pycolmap = later("pycolmap")
 
@@ -35,7 +36,8 @@ better, and the most points that count for it. Measured: up to 6 on eleven real 
 zoom; at least 22 for a rendered zoom of 5 %."""
 SIGNIFICANT_IN_TURN = 100.0
 """The same for a change that a turn may explain: after a straight way, the focal length may still
-be wrong. Measured in such turns: changes of up to half the angle in rad, with gains of up to 64."""
+be wrong. Measured in such turns: changes of up to half the angle in rad, with gains of up to 64.
+Also for the step after a turn on the spot, whose points have only a rough depth: measured, 19."""
 WORSE = 2.0
 """Factor on the error of the neighbor up to which a zoom explains a keyframe. Otherwise free focal
 lengths would absorb the errors of a wrong model, and hide them."""
@@ -91,7 +93,8 @@ def camera_after(
         return None
     gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
     turn = pose.rotation.angle_to(start.rotation)
-    needed = SIGNIFICANT_IN_TURN if zoom < LEAST_ZOOM + turn else SIGNIFICANT
+    explained = zoom < LEAST_ZOOM + turn or turns_on_the_spot(model, other + 1)
+    needed = SIGNIFICANT_IN_TURN if explained else SIGNIFICANT
     return camera if gain > needed * free_px**2 else None
 
 

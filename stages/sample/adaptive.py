@@ -49,6 +49,9 @@ NEIGHBORS = 3
 """Number of latest frames whose sharpness is compared."""
 RECENT = NEIGHBORS + 1
 """Number of latest frames that hold any selected one and those around it."""
+REPEATED = 0.1
+"""Difference from the frame on one side, relative to that on the other, below which a frame is a
+copy, as after a conversion from 24 to 30 fps. Measured: copies up to 0.03, a shaking hand 0.3."""
 PROGRESS_EVERY = 32
 FEW = 24
 """Number of photographs up to which all are selected; keyframe/parallax keeps as many."""
@@ -96,11 +99,19 @@ class SelectionState:
             yield self.ready.popleft()
 
     def adjacent(self, preview: Preview) -> list[DecodedFrame]:
-        """Return the frames before and after one, or itself instead; nothing if not wanted."""
+        """Return the frames before and after one; nothing if they are not wanted.
+
+        It takes the place of one that is missing, or that only repeats it.
+        """
         if not self.recent:
             return []
-        frames = {one.frame.index: one.frame for one in self.recent if one.shot == preview.shot}
-        return [frames.get(preview.frame.index + side, preview.frame) for side in (-1, 1)]
+        recent = {one.frame.index: one for one in self.recent if one.shot == preview.shot}
+        around = [recent.get(preview.frame.index + side, preview) for side in (-1, 1)]
+        change = [cv2.norm(one.thumbnail, preview.thumbnail, cv2.NORM_L1) for one in around]
+        return [
+            preview.frame if own < REPEATED * max(change) else one.frame
+            for one, own in zip(around, change, strict=True)
+        ]
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data, with frames as index in the source and shot."""
@@ -132,7 +143,7 @@ class Model(Stage[Config]):
     """Sampler by motion, time and sharpness, with shot detection."""
 
     isolated = True
-    version = 2
+    version = 3
 
     def open(self, context: Context) -> None:
         """Limit OpenCV to the allowed number of threads."""

@@ -118,7 +118,7 @@ def test_cuts_part_the_shots_and_their_last_frames_are_kept() -> None:
 
 
 def test_for_a_growing_place_the_same_frames_come_with_those_around_them() -> None:
-    pictures = pan(scene(4), 25, 2) + pan(scene(5), 25, 0) + pan(scene(6), 25, 14)
+    pictures = pan(scene(4), 25, 2) + pan(scene(5), 25, 1) + pan(scene(6), 25, 14)
     for i in range(0, 50, 3):
         # An earlier, sharper frame is selected then.
         pictures[i : i + 2] = [cv2.GaussianBlur(one, (0, 0), 2) for one in pictures[i : i + 2]]
@@ -133,6 +133,19 @@ def test_for_a_growing_place_the_same_frames_come_with_those_around_them() -> No
         assert np.array_equal(clip.adjacent_ns, around * 40_000_000)
         previews = [[Gray(i, 0, pictures[i]).luma(160) for i in two] for two in around]
         assert np.array_equal(clip.adjacent, previews)
+
+
+def test_a_copy_of_a_frame_does_not_count_as_one_around_it() -> None:
+    source = np.arange(50) * 4 // 5
+    original, noise = pan(scene(4), 40, 6), np.random.default_rng(0)
+    pictures = [original[i] ^ (noise.random(original[i].shape) < 0.1) for i in source]
+    clips = sample(Film(pictures, fps=25), "adaptive", grows=True, min_fps=7, motion=0.5)
+    index = np.concatenate([clip.index for clip in clips])[:, None]
+    around = np.clip(index + np.array([-1, 1]), 0, 49)
+    copied = (source[around] == source[index])[1:-1]
+    assert copied.any(axis=0).all()
+    found = np.concatenate([clip.adjacent_ns for clip in clips if clip.adjacent_ns is not None])
+    assert np.array_equal(found[1:-1], np.where(copied, index[1:-1], around[1:-1]) * 40_000_000)
 
 
 def test_a_flash_is_no_cut() -> None:
