@@ -76,6 +76,7 @@ def _four_rooms(seed: int) -> Staged:
 KINDS: dict[str, Callable[[int], Staged]] = {
     "sideways": _moves(Segment("truck-left", 3.0)),
     "shaken": _moves(Segment("truck-left", 3.0), jitter=12.0),
+    "slider": _moves(Segment("truck-right", 5.0, 0.6), jitter=0.02),
     "ahead": _moves(Segment("dolly-in", 3.0, 0.7)),
     "turn, walk": _moves(TURN, SIDEWAYS),
     "look around, walk": _moves(LOOK_AROUND, SIDEWAYS),
@@ -178,12 +179,14 @@ def row(kind: str, results: list[Result]) -> str:
     placed = [one for one in results if one.places]
     first = [one.first for one in placed] or [np.nan]
     errors = [max(off for _, _, off in one.places) for one in placed] or [np.nan]
+    focal = [100 * max(off for _, off, _ in one.places) for one in placed] or [np.nan]
     posed = sum(size for one in placed for size, _, _ in one.places)
     keyframes = sum(one.keyframes for one in results)
     cells = [kind, len(results), len(results) - len(placed)]
     cells += [sum(len(one.places) > 1 for one in placed), sum(one.wrong for one in placed)]
     cells += [f"{np.median(first):.0f}, {max(first)}", f"{100 * posed / keyframes:.0f} %"]
     cells += [f"{np.median(errors):.3f}, {max(errors):.3f}"]
+    cells += [f"{np.median(focal):.1f}, {max(focal):.1f}"]
     cells += [f"{sum(one.cpu_s for one in results) / keyframes:.2f}"]
     return f"| {' | '.join(map(str, cells))} |"
 
@@ -205,9 +208,9 @@ def main() -> None:
     results = measured(arguments.results, Result, cases, run)
     print(
         "| motion | films | no place | several places | wrong | keyframes until a place: median, "
-        "most | posed | error %: median, most | CPU s a keyframe |"
+        "most | posed | error %: median, most | focal length off, % | CPU s a keyframe |"
     )
-    print("|---" * 9 + "|")
+    print("|---" * 10 + "|")
     for kind in arguments.only:
         print(row(kind, [one for one in results if one.kind == kind]))
 

@@ -115,8 +115,18 @@ class LensDoubts:
         """Those of the last images that showed a zoom."""
         self._zoom = self._prior = ""
 
-    def warning(self, model: pycolmap.Reconstruction, arrays: ModelArrays, shown: Keyframes) -> str:
-        """Return the warning about a state; its text stays the same for as long as it holds."""
+    def warning(
+        self,
+        model: pycolmap.Reconstruction,
+        arrays: ModelArrays,
+        shown: Keyframes,
+        *,
+        tested: bool,
+    ) -> str:
+        """Return the warning about a state; its text stays the same for as long as it holds.
+
+        `tested` is whether a focal length that is kept has been compared with the images already.
+        """
         index = shown.index[arrays.image_id - 1]
         same_place = np.isin(self._examined, index).any()
         old = int(np.sum(index <= self._examined[-1])) if same_place else 0
@@ -127,7 +137,7 @@ class LensDoubts:
         if len(index) >= max(LENS_FIRST, old + min(old, LENS_AGAIN)):
             self._examined = index[-LENS_IMAGES:]
             newest = arrays.newest(LENS_IMAGES)
-            text = prior_warning(model, newest)
+            text = "" if tested else prior_warning(model, newest)
             self._prior = text and (self._prior or text)
             if may_zoom(shown) and zooms_slowly(model, newest):
                 self._zoomed = self._examined

@@ -21,7 +21,9 @@ from stages.pose._model_arrays import poses_of
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "FOCAL_ADVICE",
     "LIKELY_FOCAL",
+    "allows_focal_length",
     "determines_focal_length",
     "field_of_view_deg",
     "focal_share",
@@ -30,11 +32,16 @@ __all__ = [
     "has_evidence",
     "has_prior",
     "is_far_too_long",
+    "is_sideways_estimate",
     "keeps_focal_length",
+    "rough_focal_warning",
     "turns_farther",
     "unusual_lens_warning",
 ]
 
+FOCAL_ADVICE = (
+    "give the field of view, such as pose.fov_deg=70, or turn the camera a little while it moves"
+)
 ENOUGH_TURN = np.radians(2.0)
 """RMS angle between the optical axes and their mean from which an estimate is better than a prior.
 Measured on rendered films: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
@@ -45,6 +52,18 @@ which an estimate of the focal length is to be repeated."""
 LEAST_EVIDENCE = 3.0
 """Value of `_evidence` below which a focal length is unknown. Measured on 48 models of rendered
 films that go straight: below, 13 of 23 are 8 to 132 % off; above, none more than 4.3 %."""
+GOOD_EVIDENCE, NO_EVIDENCE = 5.0, 1.0
+"""Values of `_evidence` from which the focal length of a growing model needs no warning, and that
+noise alone reaches. Measured on 32 compressed walks sideways: 3 of the 11 between `LEAST_EVIDENCE`
+and the first are 4 to 7 % off, and those above at most 2.5 %; on 32 sliders, up to 0.8."""
+HIDDEN, MOST_HIDDEN = 0.2, 0.05
+"""Change of the logarithm of a focal length, times the evidence above noise, that the images allow;
+and the largest change that is allowed with `LEAST_EVIDENCE`, where no warning is given."""
+SETTLED = 12
+"""Number of images from which a rough focal length is reported; with fewer, most are rough."""
+SIDEWAYS = 0.5
+"""Largest sine of the angle between a path and the image plane that counts as sideways. Measured on
+16 walks ahead: their focal lengths are at most 1.7 % off."""
 LIKELY_FOCAL = (0.45, 1.2)
 """Range of focal length over longer side, 96 to 45 degrees of view, that a growing model does not
 leave without evidence. Measured on a slider: from 2.2, a later turn no longer corrected it."""
@@ -88,6 +107,25 @@ def has_diverged(start: float, after: pycolmap.Reconstruction) -> bool:
     return not likely and _is_unknown(after)
 
 
+def allows_focal_length(model: pycolmap.Reconstruction, factor: float) -> bool:
+    """Return whether the images would fit as well with an estimated focal length times a factor."""
+    evidence, change = _evidence(model), abs(np.log(factor))
+    if change * (evidence - NO_EVIDENCE) > HIDDEN:
+        return False
+    if evidence >= LEAST_EVIDENCE:
+        return bool(change <= MOST_HIDDEN)
+    return LIKELY_FOCAL[0] <= factor * focal_share(model) <= LIKELY_FOCAL[1]
+
+
+def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length has no prior, and the camera moves sideways without a turn."""
+    if has_prior(_cameras(model)) or determines_focal_length(model):
+        return False
+    axis = model.image(min(model.reg_image_ids())).viewing_direction()
+    centers = _axes_and_centers(model)[1]
+    return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
+
+
 def is_far_too_long(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length is longer than `LONGEST_FOCAL`, without evidence for it."""
     return focal_share(model) > LONGEST_FOCAL and _is_unknown(model)
@@ -102,8 +140,18 @@ def focal_warning(model: pycolmap.Reconstruction) -> str:
         return ""
     return (
         "the camera moves without turning, so its focal length is unknown and the place may be far "
-        "too deep or too shallow: give the field of view, such as pose.fov_deg=70, or turn the "
-        "camera a little while it moves"
+        f"too deep or too shallow: {FOCAL_ADVICE}"
+    )
+
+
+def rough_focal_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about a focal length that only a slight tremor gives; else nothing."""
+    due = model.num_reg_images() >= SETTLED and is_sideways_estimate(model)
+    if not due or _evidence(model) >= GOOD_EVIDENCE:
+        return ""
+    return (
+        "the camera hardly turns, so its focal length and the depth of the place may be several "
+        f"percent off: {FOCAL_ADVICE}"
     )
 
 

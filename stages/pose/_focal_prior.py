@@ -1,4 +1,4 @@
-"""Tests a focal length that is kept, since it was given and the camera has not turned.
+"""Tests a focal length that is kept, since it was given or assumed and the camera has not turned.
 
 The tremor of a hand is too little to replace it, but enough to show that it is far off, such as a
 diagonal field of view from a data sheet. Depth is then off by up to as much as the focal length.
@@ -65,6 +65,6 @@ def prior_warning(model: pycolmap.Reconstruction, arrays: ModelArrays | None = N
     return (
         f"the field of view of {kept_deg:.0f} degrees across the longer side does not fit the "
         f"images, {free_deg:.0f} fits better already, so the place is too "
-        f"{'deep' if kept > free else 'shallow'}: correct or leave out pose.fov_deg or the "
-        "intrinsics, or turn the camera while it moves"
+        f"{'deep' if kept > free else 'shallow'}: give the right pose.fov_deg or intrinsics, "
+        "leave out wrong ones, or turn the camera while it moves"
     )

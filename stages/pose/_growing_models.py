@@ -21,6 +21,7 @@ from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
 from stages.pose._cameras import ANY_LENS, FOCAL_GUESSES, LensPrior
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features
+from stages.pose._focal_length import keeps_focal_length
 from stages.pose._front_end import FrontEnd, SiftFrontEnd
 from stages.pose._initialization import (
     FIRST,
@@ -140,6 +141,11 @@ class GrowingModels(PlaceMapper):
     def turned(self) -> bool:
         """Whether any model needs points with little parallax."""
         return any(place.turned for place in self._places)
+
+    def assumes_right_angle(self, model: pycolmap.Reconstruction) -> bool:
+        """Return whether the focal length of a model is one that was taken from a right angle."""
+        camera_id = model.image(min(model.reg_image_ids())).camera_id
+        return any(one.assumed == camera_id for one in self._places) and keeps_focal_length(model)
 
     @property
     def lost(self) -> int:
@@ -336,7 +342,7 @@ class GrowingModels(PlaceMapper):
         share = REFINED_SHARE if place.loop and self._exact else GROWN - 1
         count = place.model.num_reg_images()
         # After a straight way, the first turn shows that focal length and depth are wrong.
-        outdated = not young and self._lenses.is_outdated(place.model, row)
+        outdated = not young and self._lenses.is_outdated(place.model, row, place.assumed)
         if self._exact and count <= SMALL and (outdated or count >= GROWN * place.converged_at):
             self._converge_with_new_points(place, keyframes, row)
             self._repair(place, keyframes, row)

@@ -194,10 +194,14 @@ class Lenses:
         if numbers - self._determined and determines_focal_length(model):
             self._determined |= numbers
 
-    def is_outdated(self, model: pycolmap.Reconstruction, row: int) -> bool:
-        """Return whether a new keyframe says more about an unknown focal length than all before."""
+    def is_outdated(self, model: pycolmap.Reconstruction, row: int, assumed: int) -> bool:
+        """Return whether a new keyframe says more about an unknown focal length than all before.
+
+        That of the camera with the id `assumed` counts as unknown.
+        """
         camera = model.image(row + 1).camera
-        known = camera.has_prior_focal_length or camera.camera_id in self._determined
+        given = camera.has_prior_focal_length and camera.camera_id != assumed
+        known = given or camera.camera_id in self._determined
         return not known and (determines_focal_length(model) or turns_farther(model, row + 1))
 
     def snapshot(self) -> dict[str, Any]:

@@ -21,14 +21,16 @@ from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._coverage import Coverage
 from stages.pose._doubts import Doubts, LensDoubts, stretch_warning
 from stages.pose._failure_reasons import enough_views, why_no_motion
-from stages.pose._focal_length import keeps_focal_length
+from stages.pose._focal_length import has_evidence, keeps_focal_length, rough_focal_warning
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._lenses import has_zoomed
 from stages.pose._loops import twins_warning
 from stages.pose._mapping_options import MappingOptions
 from stages.pose._model_arrays import ModelArrays
+from stages.pose._place_mapper import SMALL
 from stages.pose._places import select, with_largest
+from stages.pose._right_angles import RIGHT_ANGLE_WARNING
 from stages.pose._rolling_shutter import rectified
 from stages.pose._slow_zoom import zooms_slowly
 from stages.pose._structure import (
@@ -93,7 +95,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 24
+    version = 25
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -244,6 +246,12 @@ class Odometry(StructureFromMotion[C]):
                 return ""
         return why_no_motion(keyframes)
 
+    def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
+        """Name the assumption of a right angle that the images cannot test, or a rough estimate."""
+        if self._models.assumes_right_angle(model) and not has_evidence(model):
+            return RIGHT_ANGLE_WARNING
+        return super()._focal_warning(model) or rough_focal_warning(model)
+
     def _check(self, topic: str, warning: Callable[[], str]) -> bool:
         """Warn once, and not with each state of the place."""
         if topic not in self._warned_of and super()._check(topic, warning):
@@ -302,7 +310,9 @@ class Odometry(StructureFromMotion[C]):
     ) -> None:
         text = self._doubts.warning(model, arrays, self._models.pairs, keyframes)
         if not text and self.config.growth < EXACT:
-            text = self._lens_doubts.warning(model, arrays, keyframes)
+            # A right angle is tested whenever a small model converges.
+            tested = self._models.assumes_right_angle(model) and len(arrays.image_id) <= SMALL
+            text = self._lens_doubts.warning(model, arrays, keyframes, tested=tested)
         if text:
             self.warn(text)
 

@@ -20,6 +20,7 @@ from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
 from stages.pose._principal_point import better_camera, has_turned
+from stages.pose._right_angles import straighten
 
 pycolmap = later("pycolmap")
 
@@ -65,12 +66,18 @@ class PlaceModel:
     """Whether the camera has turned on the spot, so that there are points with little parallax."""
     remapped: int = 0
     """Total number of images of the attempts to map it again."""
+    assumed: int = 0
+    """Id of the camera whose focal length is held since it gives a right angle; 0 if none is."""
     loss_scale_px: float = LOSS_SCALE_PX[1]
     """Scale of the robust loss that suits the errors of the observations."""
     refined: dict[int, Array] = field(default_factory=dict[int, Array])
     """Keypoints whose position was refined, by image."""
     adjustment: BackgroundAdjustment | None = None
     """Adjustment of the images up to `refined_at` that has not been applied yet."""
+
+    def __post_init__(self) -> None:
+        """Hold an assumed focal length in a model that was made from poses."""
+        self._assume(self.assumed if self.assumed in self.model.cameras else 0)
 
     @property
     def rows(self) -> Array:
@@ -89,7 +96,7 @@ class PlaceModel:
             # An adjustment that was not applied is repeated.
             self.refined_at if self.adjustment is None else 0,
             *(self.converged_at, self.loop, self.bent, self.judged_at),
-            *(self.centered_at, self.off_center_px, self.turned, self.remapped),
+            *(self.centered_at, self.off_center_px, self.turned, self.remapped, self.assumed),
         ]
 
     def move_to(self, T_world_camera: Array) -> None:
@@ -128,8 +135,11 @@ class PlaceModel:
         """Finish what the mapper's few iterations leave: wrong focal length and depth.
 
         A lens counts as free of distortion unless the images contradict it: few images hardly
-        determine both distortion and focal length.
+        determine both distortion and focal length. Where they hardly determine the focal length
+        itself, it is taken from a right angle in the scene, and held until the next call.
         """
+        held_px = self.model.cameras[self.assumed].focal_length if self.assumed else 0.0
+        self._assume(0)
         count = self.converged_at = self.model.num_reg_images()
         self.model.update_point_3d_errors()
         self.loss_scale_px = loss_scale_px(self.model)
@@ -158,6 +168,9 @@ class PlaceModel:
                 solved(other, converged, bent=True)
                 if _possible(other) and not has_diverged(focal_share(self.model), other):
                     self.model, self.bent = other, True
+        if refine_intrinsics and straighten(self.model, held_px):
+            self._assume(self.model.image(int(self.rows[0]) + 1).camera_id)
+            solved(self.model, ROUGHLY_CONVERGED, bent=self.bent)
         self.loss_scale_px = loss_scale_px(self.model)
 
     def center(self, image_id: int, *, given: bool) -> bool:
@@ -207,6 +220,12 @@ class PlaceModel:
             self.model = before
             loss = adjust(False)
         return loss
+
+    def _assume(self, camera_id: int) -> None:
+        """Release the focal length that is held, and hold that of a camera; 0: of none."""
+        for one in {self.assumed, camera_id} & set(self.model.cameras):
+            self.model.cameras[one].has_prior_focal_length = one == camera_id
+        self.assumed = camera_id
 
     def _clear_distortion(self) -> None:
         clear_distortion(self.model)

@@ -261,7 +261,7 @@ class StructureFromMotion(ColmapStage[C]):
     ) -> None:
         """Report an unknown focal length; in a video, zooms, turns and squeezed `pixels`."""
         estimated = keyframes.intrinsics is None and self.config.fov_deg is None
-        if text := focal_warning(model) or (estimated and unusual_lens_warning(model)):
+        if text := self._focal_warning(model) or (estimated and unusual_lens_warning(model)):
             # It does not last: a camera that still runs may turn later.
             self.warn(text)
         if keyframes.names:
@@ -270,6 +270,10 @@ class StructureFromMotion(ColmapStage[C]):
         self._check("turn", partial(turn_warning, views))
         if pixels and keyframes.intrinsics is None:
             self._check("pixels", partial(aspect_warning, model))
+
+    def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
+        """Return the warning about a focal length that the images leave open; else nothing."""
+        return focal_warning(model)
 
     def _warn_of_prior(self, model: pycolmap.Reconstruction, keyframes: Keyframes) -> None:
         """Report a field of view that a finished model contradicts; `adjust` tests intrinsics."""

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Views, Warn
-from stages.pose import _focal_length, colmap, odometry
+from stages.pose import _focal_length, _right_angles, colmap, odometry
 from stages.pose._places import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, keyframes_of, pose
@@ -166,3 +166,14 @@ def test_an_estimate_that_few_lenses_have_is_reported(
     (warning,) = reported(pose(running, odometry, growth=1)[1])
     assert "below 95 degrees" in warning.text
     assert not reported(pose(running, odometry, growth=1, fov_deg=FOV_DEG)[1])
+
+
+def test_a_focal_length_that_only_a_slight_tremor_determines_is_reported(
+    by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_focal_length, "GOOD_EVIDENCE", np.inf)
+    monkeypatch.setattr(_right_angles, "MOST_DEVIATION", 0)
+    (warning,) = reported(pose(until(by_hand, 13), odometry, growth=1)[1])
+    assert "several percent off" in warning.text
+    assert not warning.lasting
+    assert not reported(pose(until(by_hand, 8), odometry, growth=1)[1])

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Loss, Views, Warn
-from stages.pose import odometry
+from stages.pose import _zoom, odometry
 from stages.pose._growing_models import GrowingModels
 from stages.pose._places import select
 from stages.pose._zoom import camera_after
@@ -188,3 +188,21 @@ def test_a_step_of_a_zoom_that_goes_on_may_fit_worse_than_its_neighbor(zoom: Tru
     camera = camera_after(model, features, pair, 6, likely=True)
     assert camera is not None
     assert camera.focal_length == pytest.approx(1.4 * model.image(6).camera.focal_length, rel=0.02)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "taken"), [(6, True), (9, False)], ids=["walk", "turn"])
+def test_a_zoom_right_after_a_turn_on_the_spot_needs_more_evidence(
+    zoom: Truth, monkeypatch: pytest.MonkeyPatch, count: int, taken: bool
+) -> None:
+    monkeypatch.setattr(_zoom, "SIGNIFICANT_IN_TURN", np.inf)
+    models = GrowingModels(
+        features=800, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
+    )
+    models.add(until(keyframes_of(zoom, 1), count))
+    last = models.features[-1]
+    enlarged = replace(last, xy=1.1 * (last.xy - (200, 112)) + (200, 112))
+    same = np.repeat(np.arange(len(last.xy))[:, None], 2, axis=1)
+    pair = replace(models.pairs[-1], i=count - 1, j=count, inliers=same)
+    camera = camera_after(models.all[0], [*models.features, enlarged], pair, count, likely=False)
+    assert (camera is not None) == taken

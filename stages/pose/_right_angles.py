@@ -1,0 +1,155 @@
+"""The focal length of a camera that moves sideways, from two planes at a right angle.
+
+Without a turn, the images leave a stretch of the scene along the viewing direction open (see
+`_focal_length.py`). It changes the angle between planes that are both oblique to that direction,
+such as a wall and the floor: one stretch makes it a right one (Liebowitz and Zisserman, Combining
+scene and auto-calibration constraints, 1999). Most scenes have no such planes, and keep their
+estimate.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import combinations
+
+import numpy as np
+
+from pipeline.contract import Array
+from pipeline.errors import later
+from stages._geometry.transforms import invert
+from stages.pose._fisheye import is_fisheye
+from stages.pose._focal_length import FOCAL_ADVICE, allows_focal_length, is_sideways_estimate
+from stages.pose._model_arrays import ModelArrays, poses_of
+
+pycolmap, spatial = later("pycolmap"), later("scipy.spatial")
+
+__all__ = ["RIGHT_ANGLE_WARNING", "right_angle_stretches", "straighten"]
+
+RIGHT_ANGLE_WARNING = (
+    "the camera moves without turning, so its focal length was chosen to put two large planes at a "
+    f"right angle; if they are not, the place is too deep or too shallow: {FOCAL_ADVICE}"
+)
+LEAST_VIEWS, MOST_POINTS = 3, 2000
+"""Number of images that must observe a point, and number of points that are used."""
+TRIES, MOST_PLANES, ROUNDS = 400, 5, 8
+"""Numbers of hypotheses, of planes that are looked for, and of fits of each."""
+NEAR, AROUND = 6, 24
+"""Numbers of neighbors in the image. Half of the `NEAR` ones must lie on the plane of a point,
+which rules out slices through several things. A hypothesis joins a point and two farther ones."""
+TOLERANCE = 0.01
+"""Largest distance of a point from its plane, as a share of its depth."""
+LEAST_POINTS, FLAT = 40, 0.0025
+"""Number of points of a plane, and their largest median distance."""
+LEAST_SENSITIVITY = 0.2
+"""Change of an angle in rad per change of the logarithm of the stretch from which it is used: a
+wall that leans by 0.2 degrees then changes the focal length by less than 2 %."""
+MOST_DEVIATION = 0.006
+"""Standard deviation of a stretch up to which it is used. Measured on 96 models of rendered rooms:
+41 have such planes, and are at most 1.9 % off; with up to 0.02, 49 and 13 %."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Plane:
+    """All x with `normal @ x == 1`."""
+
+    normal: Array
+    """float64 [3]."""
+    covariance: Array
+    """float64 [3, 3]."""
+
+
+def straighten(model: pycolmap.Reconstruction, earlier_px: float = 0.0) -> float:
+    """Stretch a model so that two of its planes meet at a right angle, if its images allow that.
+
+    Args:
+        model: Adjusted with a free focal length. If it is stretched, it must be adjusted again.
+        earlier_px: A focal length that was found this way, for lack of planes now; 0: none.
+
+    Returns:
+        The new focal length, px; 0 if the model is unchanged.
+    """
+    images = [model.image(image_id) for image_id in sorted(model.reg_image_ids())]
+    camera = images[0].camera
+    one_lens = all(image.camera_id == camera.camera_id for image in images)
+    if not one_lens or is_fisheye(camera) or not is_sideways_estimate(model):
+        return 0.0
+    T_world_camera = invert(poses_of(images))
+    R, centers = T_world_camera[len(images) // 2, :3, :3], T_world_camera[:, :3, 3]
+    origin, axis = centers.mean(axis=0), R[:, 2]
+    arrays = ModelArrays.of(model)
+    views = np.bincount(arrays.observations()[0], minlength=len(arrays.points))
+    xyz = (arrays.points[views >= LEAST_VIEWS] - origin) @ R
+    found = right_angle_stretches(xyz[xyz[:, 2] > 0])
+    found += [earlier_px / camera.focal_length] if earlier_px else []
+    stretch = next((one for one in found if allows_focal_length(model, one)), None)
+    if stretch is None:
+        return 0.0
+
+    def stretched(points: Array) -> Array:
+        return points + (stretch - 1) * np.outer((points - origin) @ axis, axis)
+
+    for point_id, position in zip(arrays.point_id.tolist(), stretched(arrays.points), strict=True):
+        model.point3D(point_id).xyz = position
+    T_world_camera[:, :3, 3] = stretched(centers)
+    for image, pose in zip(images, invert(T_world_camera), strict=True):
+        image.frame.rig_from_world = pycolmap.Rigid3d(pose[:3])
+    focal_px, cx, cy, k = camera.params
+    model.cameras[camera.camera_id].params = [stretch * focal_px, cx, cy, stretch**2 * k]
+    return float(stretch * focal_px)
+
+
+def right_angle_stretches(xyz: Array) -> list[float]:
+    """Return the factors on z that put two large planes at a right angle, the most exact first.
+
+    Args:
+        xyz: Points before a camera, in its axes; float64 [P, 3].
+    """
+    found: list[tuple[float, float]] = []
+    for one, other in combinations(_planes(xyz[:: len(xyz) // MOST_POINTS + 1]), 2):
+        n, m = one.normal, other.normal
+        across, along = n[:2] @ m[:2], n[2] * m[2]
+        if across * along >= 0:
+            continue
+        # The stretch divides the z of each normal.
+        weights = np.array([1, 1, -across / along])
+        by_m, by_n, slope = weights * n, weights * m, 2 * abs(across)
+        deviation = np.sqrt(by_n @ one.covariance @ by_n + by_m @ other.covariance @ by_m) / slope
+        sensitivity = slope / np.sqrt((n @ by_m) * (m @ by_n))
+        if sensitivity >= LEAST_SENSITIVITY and deviation <= MOST_DEVIATION:
+            found.append((deviation, float(np.sqrt(-along / across))))
+    return [stretch for _, stretch in sorted(found)]
+
+
+def _planes(xyz: Array) -> list[_Plane]:
+    """Return the large, flat planes of points [P, 3] before a camera."""
+    if len(xyz) < 2 * LEAST_POINTS:
+        return []
+    rng, xy = np.random.default_rng(0), xyz[:, :2] / xyz[:, 2:]
+    neighbors = spatial.KDTree(xy).query(xy, AROUND + 1)[1][:, 1:]
+    first = rng.integers(len(xyz), size=(TRIES, 1))
+    triples = np.hstack([first, neighbors[first, rng.integers(NEAR, AROUND, size=(TRIES, 2))]])
+    normals = np.linalg.pinv(xyz[triples]).sum(axis=2)
+    free = np.ones(len(xyz), np.bool_)
+
+    def on(normals: Array) -> Array:
+        close = (np.abs(xyz @ normals.T - 1) < TOLERANCE) & free[:, None]
+        return close & (close[neighbors[:, :NEAR]].sum(axis=1, dtype=np.int8) >= NEAR // 2)
+
+    votes, planes = on(normals), list[_Plane]()
+    for _ in range(MOST_PLANES):
+        best = int(np.count_nonzero(votes[free], axis=0).argmax())
+        normal, own = normals[best], votes[:, best] & free
+        for _ in range(ROUNDS):
+            if own.sum() < LEAST_POINTS // 2:
+                break
+            errors = xyz[own] @ normal - 1
+            median = max(float(np.median(np.abs(errors))), 1e-5)
+            weighted = xyz[own].T / (1 + (errors / (3 * median)) ** 2)
+            inverse = np.linalg.pinv(weighted @ xyz[own])
+            normal = inverse @ weighted.sum(axis=1)
+            own = on(normal[None])[:, 0]
+        else:
+            if own.sum() >= LEAST_POINTS and median <= FLAT:
+                planes.append(_Plane(normal, inverse * np.mean(errors**2)))
+        free &= ~(own | votes[:, best])
+    return planes
