@@ -342,7 +342,8 @@ class GrowingModels(PlaceMapper):
         share = REFINED_SHARE if place.loop and self._exact else GROWN - 1
         count = place.model.num_reg_images()
         # After a straight way, the first turn shows that focal length and depth are wrong.
-        outdated = not young and self._lenses.is_outdated(place.model, row, place.assumed)
+        follows = young and not place.assumed
+        outdated = not follows and self._lenses.is_outdated(place.model, row, place.assumed)
         if self._exact and count <= SMALL and (outdated or count >= GROWN * place.converged_at):
             self._converge_with_new_points(place, keyframes, row)
             self._repair(place, keyframes, row)

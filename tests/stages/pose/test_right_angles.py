@@ -7,6 +7,7 @@ import pytest
 
 from pipeline.contract import Array, Event, Keyframes
 from stages.pose import _right_angles
+from stages.pose._places import select
 from stages.pose._right_angles import RIGHT_ANGLE_WARNING, right_angle_stretches
 from tests.stages.pose.test_focal_length import focal_ratio, with_intrinsics
 from tests.stages.pose.test_loops import until
@@ -90,12 +91,13 @@ def oblique(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("oblique")
 def test_a_turn_corrects_a_wrong_assumption(shown: Keyframes, slider: Truth) -> None:
     events: list[Event] = []
-    stage = opened(events)
+    # Begun like this, no adjustment of the whole is due when the camera turns.
+    stage, shown = opened(events), select(shown, shown.index >= 2)
     views = grown(stage, until(shown, STRAIGHT))
     assert focal_ratio(views, slider) == pytest.approx(1.15, abs=0.02)
     events.clear()
-    # With the first keyframe that has turned.
-    assert focal_ratio(grown(stage, until(shown, 13)), slider) == pytest.approx(1, abs=0.03)
+    views = grown(stage, until(shown, STRAIGHT + 1))
+    assert focal_ratio(views, slider) == pytest.approx(1, abs=0.03)
     assert RIGHT_ANGLE_WARNING not in warnings(events)
 
 
