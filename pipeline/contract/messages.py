@@ -214,7 +214,7 @@ class Frames(SensorData):
     """`DecodedFrame.luma(ADJACENT_WIDTH_PX)` of the frames of the source just before and after each
     one, or its own where the shot has none or a copy. None if the sampler does not provide them."""
     adjacent_ns: Annotated[Array | None, Spec("int64", "T 2")] = None
-    """Their presentation times, ns."""
+    """Their presentation times, ns; where these jitter, a mean period before and after `pts_ns`."""
 
     def __post_init__(self) -> None:
         Message.__post_init__(self)

@@ -104,9 +104,9 @@ def convert(
     *,
     shot: int = 0,
     sharpness: float | None = None,
-    adjacent: Sequence[DecodedFrame] = (),
+    adjacent: Sequence[tuple[DecodedFrame, int]] = (),
 ) -> SelectedFrame:
-    """Convert a selected frame, with previews of the two `adjacent` ones if they are given."""
+    """Convert a selected frame, with previews of the two `adjacent` ones and their times, if any."""
     if sharpness is None:
         sharpness = sharpness_of(frame.luma(SHARPNESS_WIDTH_PX))
     return SelectedFrame(
@@ -121,8 +121,8 @@ def convert(
         frame.right(),
         frame.invalid(),
         frame.camera,
-        np.stack([one.luma(ADJACENT_WIDTH_PX) for one in adjacent]) if adjacent else None,
-        np.array([one.pts_ns for one in adjacent], np.int64) if adjacent else None,
+        np.stack([one.luma(ADJACENT_WIDTH_PX) for one, _ in adjacent]) if adjacent else None,
+        np.array([at_ns for _, at_ns in adjacent], np.int64) if adjacent else None,
     )
 
 

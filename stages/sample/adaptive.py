@@ -32,6 +32,7 @@ from stages.sample._clips import (
     sharpness_of,
 )
 from stages.sample._cursor import CarryOver, Cursor
+from stages.sample._exposure_times import TIMES, sensor_period_ns
 from stages.sample._shot_detection import (
     Preview,
     PreviewFlow,
@@ -91,6 +92,8 @@ class SelectionState:
     """Selected frames with their sharpness that have not been yielded yet."""
     recent: deque[Preview] = field(default_factory=lambda: deque(maxlen=0))
     """Latest frames, if the adjacent ones of a selected frame are wanted."""
+    times_ns: deque[int] = field(default_factory=lambda: deque(maxlen=TIMES))
+    """Timestamps of the latest frames."""
 
     def due(self) -> Iterator[tuple[Preview, float]]:
         """Yield those that are ready, unless they wait for the next frame."""
@@ -98,8 +101,8 @@ class SelectionState:
         while self.ready and self.ready[0][0].frame.index != newest:
             yield self.ready.popleft()
 
-    def adjacent(self, preview: Preview) -> list[DecodedFrame]:
-        """Return the frames before and after one; nothing if they are not wanted.
+    def adjacent(self, preview: Preview) -> list[tuple[DecodedFrame, int]]:
+        """Return the frames before and after one, and when each was exposed; nothing if not wanted.
 
         It takes the place of one that is missing, or that only repeats it.
         """
@@ -108,10 +111,14 @@ class SelectionState:
         recent = {one.frame.index: one for one in self.recent if one.shot == preview.shot}
         around = [recent.get(preview.frame.index + side, preview) for side in (-1, 1)]
         change = [cv2.norm(one.thumbnail, preview.thumbnail, cv2.NORM_L1) for one in around]
-        return [
+        frames = [
             preview.frame if own < REPEATED * max(change) else one.frame
             for one, own in zip(around, change, strict=True)
         ]
+        period_ns, own = sensor_period_ns(self.times_ns), preview.frame
+        if period_ns is None:
+            return [(one, one.pts_ns) for one in frames]
+        return [(one, own.pts_ns + (one.index - own.index) * period_ns) for one in frames]
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data, with frames as index in the source and shot."""
@@ -121,6 +128,7 @@ class SelectionState:
             "near": [(*_named(preview), sharp, ripe) for preview, sharp, ripe in self.near],
             "ready": [(*_named(preview), sharp) for preview, sharp in self.ready],
             "recent": [_named(preview) for preview in self.recent],
+            "times_ns": list(self.times_ns),
         }
 
     @classmethod
@@ -136,6 +144,7 @@ class SelectionState:
             [(preview(index, shot), sharp, ripe) for index, shot, sharp, ripe in state["near"]],
             deque((preview(index, shot), sharp) for index, shot, sharp in state["ready"]),
             deque((preview(*named) for named in state["recent"]), RECENT if state["recent"] else 0),
+            deque(state["times_ns"], TIMES),
         )
 
 
@@ -143,7 +152,7 @@ class Model(Stage[Config]):
     """Sampler by motion, time and sharpness, with shot detection."""
 
     isolated = True
-    version = 3
+    version = 4
 
     def open(self, context: Context) -> None:
         """Limit OpenCV to the allowed number of threads."""
@@ -266,6 +275,7 @@ class Model(Stage[Config]):
         yield from selection.due()
         for preview in previews:
             selection.recent.append(preview)
+            selection.times_ns.append(preview.frame.pts_ns)
             self._weigh(preview, matcher, selection, shortest_ns)
             yield from selection.due()
         _close(selection, shortest_ns)

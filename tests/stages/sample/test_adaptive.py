@@ -148,6 +148,31 @@ def test_a_copy_of_a_frame_does_not_count_as_one_around_it() -> None:
     assert np.array_equal(found[1:-1], np.where(copied, index[1:-1], around[1:-1]) * 40_000_000)
 
 
+STEPS_MS = {
+    "jitter": (40 + np.diff(np.random.default_rng(0).uniform(-14, 14, 70)), False),
+    "late frames": (np.tile([40, 75, 5, 40, 40], 14)[1:], False),
+    "lost frames": (np.tile([40, 80, 40, 40, 120], 14)[1:], True),
+    "rounded": (np.tile([33, 33, 34], 23), True),
+    "another rate": (np.repeat([33, 50], [25, 44]), True),
+}
+
+
+@pytest.mark.parametrize("kind", STEPS_MS)
+def test_timestamps_that_jitter_are_not_taken_for_the_times_of_exposure(kind: str) -> None:
+    steps_ms, believed = STEPS_MS[kind]
+    film = Film(pan(scene(4), 70, 2))
+    film.pts_ns[1:] = np.cumsum(steps_ms * 1e6)
+    clips = sample(film, "adaptive", grows=True)
+    index = np.concatenate([clip.index for clip in clips])
+    found = np.concatenate([clip.adjacent_ns for clip in clips if clip.adjacent_ns is not None])
+    settled = (index > 30) & (index < 69)
+    assert settled.sum() >= 5
+    if believed:
+        assert np.array_equal(found[settled], film.pts_ns[index[settled, None] + [-1, 1]])
+    else:
+        assert np.ptp(found[settled], axis=1) == pytest.approx(80e6, rel=0.03)
+
+
 def test_a_flash_is_no_cut() -> None:
     pictures = pan(scene(7), 50, 1)
     pictures[20] = np.full_like(pictures[20], 250)
