@@ -106,7 +106,7 @@ def convert(
     sharpness: float | None = None,
     adjacent: Sequence[tuple[DecodedFrame, int]] = (),
 ) -> SelectedFrame:
-    """Convert a selected frame, with previews of the two `adjacent` ones and their times, if any."""
+    """Convert a selected frame, with previews of the two `adjacent` ones and their times."""
     if sharpness is None:
         sharpness = sharpness_of(frame.luma(SHARPNESS_WIDTH_PX))
     return SelectedFrame(

@@ -48,8 +48,8 @@ SHARPER = 1.15
 """Minimum ratio of sharpness at which a neighbor is selected instead: less is noise."""
 NEIGHBORS = 3
 """Number of latest frames whose sharpness is compared."""
-RECENT = NEIGHBORS + 1
-"""Number of latest frames that hold any selected one and those around it."""
+RECENT = NEIGHBORS + 3
+"""Number of latest frames that hold any selected one, the one after it and two before."""
 REPEATED = 0.1
 """Difference from the frame on one side, relative to that on the other, below which a frame is a
 copy, as after a conversion from 24 to 30 fps. Measured: copies up to 0.03, a shaking hand 0.3."""
@@ -104,21 +104,31 @@ class SelectionState:
     def adjacent(self, preview: Preview) -> list[tuple[DecodedFrame, int]]:
         """Return the frames before and after one, and when each was exposed; nothing if not wanted.
 
-        It takes the place of one that is missing, or that only repeats it.
+        It takes the place of one that is missing, or that only repeats it. If the one before is
+        itself a copy, it is left out where possible: it may stand in for a frame that was lost.
         """
         if not self.recent:
             return []
         recent = {one.frame.index: one for one in self.recent if one.shot == preview.shot}
-        around = [recent.get(preview.frame.index + side, preview) for side in (-1, 1)]
-        change = [cv2.norm(one.thumbnail, preview.thumbnail, cv2.NORM_L1) for one in around]
+        own = preview.frame
+        earlier, before, after = (recent.get(own.index + side) for side in (-2, -1, 1))
+        change = [_change(one or preview, preview) for one in (before, after)]
         frames = [
-            preview.frame if own < REPEATED * max(change) else one.frame
-            for one, own in zip(around, change, strict=True)
+            own if one is None or changed < REPEATED * max(change) else one.frame
+            for one, changed in zip((before, after), change, strict=True)
         ]
-        period_ns, own = sensor_period_ns(self.times_ns), preview.frame
+        if earlier and before and frames[1] is not own and _repeats(before, earlier, preview):
+            frames[0] = own
+        period_ns = sensor_period_ns(self.times_ns)
         if period_ns is None:
             return [(one, one.pts_ns) for one in frames]
         return [(one, own.pts_ns + (one.index - own.index) * period_ns) for one in frames]
+
+    def is_copy(self, preview: Preview) -> bool:
+        """Return whether the next frame only repeats the latest, if adjacent ones are wanted."""
+        if len(self.recent) < 2 or self.recent[-2].shot != preview.shot:
+            return False
+        return _repeats(self.recent[-1], preview, self.recent[-2])
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data, with frames as index in the source and shot."""
@@ -274,9 +284,12 @@ class Model(Stage[Config]):
         shortest_ns = round(0.95e9 / self.config.max_fps) if timed else 1
         yield from selection.due()
         for preview in previews:
+            copied = selection.is_copy(preview)
             selection.recent.append(preview)
             selection.times_ns.append(preview.frame.pts_ns)
-            self._weigh(preview, matcher, selection, shortest_ns)
+            # The image motion at a copy is not known: the next frame may be one or two later.
+            if not copied:
+                self._weigh(preview, matcher, selection, shortest_ns)
             yield from selection.due()
         _close(selection, shortest_ns)
         while selection.ready:
@@ -308,6 +321,15 @@ class Model(Stage[Config]):
             selection.last, sharpness = _sharpest(selection.near)
             selection.near = []
             selection.ready.append((selection.last, sharpness))
+
+
+def _change(one: Preview, other: Preview) -> float:
+    return cv2.norm(one.thumbnail, other.thumbnail, cv2.NORM_L1)
+
+
+def _repeats(one: Preview, same: Preview, other: Preview) -> bool:
+    """Return whether a frame is the same as that on one side of it, compared with the other."""
+    return _change(one, same) < REPEATED * _change(one, other)
 
 
 def _named(preview: Preview) -> tuple[int, int]:

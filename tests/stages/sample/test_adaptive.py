@@ -135,17 +135,27 @@ def test_for_a_growing_place_the_same_frames_come_with_those_around_them() -> No
         assert np.array_equal(clip.adjacent, previews)
 
 
-def test_a_copy_of_a_frame_does_not_count_as_one_around_it() -> None:
-    source = np.arange(50) * 4 // 5
-    original, noise = pan(scene(4), 40, 6), np.random.default_rng(0)
+COPIES = {
+    "24 to 30 fps": np.arange(50) * 4 // 5,
+    "in place of lost frames": np.arange(50) - (np.arange(50) % 5 == 3),
+    "each frame twice": np.arange(50) // 2,
+}
+
+
+@pytest.mark.parametrize("kind", COPIES)
+def test_copies_of_frames_are_not_selected_and_show_no_image_motion(kind: str) -> None:
+    source = COPIES[kind]
+    original, noise = pan(scene(4), 50, 6), np.random.default_rng(0)
     pictures = [original[i] ^ (noise.random(original[i].shape) < 0.1) for i in source]
     clips = sample(Film(pictures, fps=25), "adaptive", grows=True, min_fps=7, motion=0.5)
-    index = np.concatenate([clip.index for clip in clips])[:, None]
-    around = np.clip(index + np.array([-1, 1]), 0, 49)
-    copied = (source[around] == source[index])[1:-1]
-    assert copied.any(axis=0).all()
+    index = np.concatenate([clip.index for clip in clips])[1:-1]
+    assert len(index) >= 10
+    assert (source[index] > source[index - 1]).all()
     found = np.concatenate([clip.adjacent_ns for clip in clips if clip.adjacent_ns is not None])
-    assert np.array_equal(found[1:-1], np.where(copied, index[1:-1], around[1:-1]) * 40_000_000)
+    around = found[1:-1] // 40_000_000
+    # As many steps of the motion as of the time, and at least one.
+    assert np.array_equal(np.diff(source[around]), np.diff(around))
+    assert np.diff(around).min() == 1
 
 
 STEPS_MS = {
