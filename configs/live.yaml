@@ -3,7 +3,7 @@
 # sooner.
 extends: default
 sample: {model: adaptive, max_fps: 10, clip_s: 0.4}
-# A quarter of the time; labels and masks of rendered scenes are still right.
+# A quarter of the time. A truck along a flat wall may then be labeled as a pan, with a score near 0.
 flow: {working_side: 320}
 action: {model: motion, lag_s: 0.4}
 # What never leaves, such as a fan, would never be reported, and its boxes would fill the memory.

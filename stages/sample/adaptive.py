@@ -124,11 +124,12 @@ class SelectionState:
             return [(one, one.pts_ns) for one in frames]
         return [(one, own.pts_ns + (one.index - own.index) * period_ns) for one in frames]
 
-    def is_copy(self, preview: Preview) -> bool:
-        """Return whether the next frame only repeats the latest, if adjacent ones are wanted."""
+    def is_copy(self, preview: Preview, within_ns: int) -> bool:
+        """Return whether a new frame repeats the latest so soon, if adjacent ones are wanted."""
         if len(self.recent) < 2 or self.recent[-2].shot != preview.shot:
             return False
-        return _repeats(self.recent[-1], preview, self.recent[-2])
+        soon = preview.frame.pts_ns - self.recent[-1].frame.pts_ns < within_ns
+        return soon and _repeats(self.recent[-1], preview, self.recent[-2])
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data, with frames as index in the source and shot."""
@@ -284,7 +285,7 @@ class Model(Stage[Config]):
         shortest_ns = round(0.95e9 / self.config.max_fps) if timed else 1
         yield from selection.due()
         for preview in previews:
-            copied = selection.is_copy(preview)
+            copied = selection.is_copy(preview, shortest_ns)
             selection.recent.append(preview)
             selection.times_ns.append(preview.frame.pts_ns)
             # The image motion at a copy is not known: the next frame may be one or two later.

@@ -158,6 +158,11 @@ def test_copies_of_frames_are_not_selected_and_show_no_image_motion(kind: str) -
     assert np.diff(around).min() == 1
 
 
+def test_a_slow_source_keeps_its_copies_for_a_growing_place() -> None:
+    pictures = [one for one in pan(scene(2), 6, 30) for _ in range(2)]
+    assert taken(sample(Film(pictures, fps=1), "adaptive", grows=True)) == list(range(12))
+
+
 STEPS_MS = {
     "jitter": (40 + np.diff(np.random.default_rng(0).uniform(-14, 14, 70)), False),
     "late frames": (np.tile([40, 75, 5, 40, 40], 14)[1:], False),
