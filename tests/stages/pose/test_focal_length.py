@@ -168,6 +168,7 @@ def test_an_estimate_that_few_lenses_have_is_reported(
     assert not reported(pose(running, odometry, growth=1, fov_deg=FOV_DEG)[1])
 
 
+@pytest.mark.slow
 def test_a_focal_length_that_only_a_slight_tremor_determines_is_reported(
     by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

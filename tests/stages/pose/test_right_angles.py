@@ -69,6 +69,7 @@ def test_a_slider_gets_its_focal_length_and_the_assumption_is_named(
         assert warnings(events) == [RIGHT_ANGLE_WARNING]
 
 
+@pytest.mark.slow
 def test_the_assumption_is_part_of_a_snapshot(shown: Keyframes) -> None:
     events: list[Event] = []
     stage, restored = opened([]), opened(events)
@@ -88,6 +89,7 @@ def oblique(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("oblique")
 def test_a_turn_corrects_a_wrong_assumption(shown: Keyframes, slider: Truth) -> None:
     events: list[Event] = []
