@@ -20,7 +20,7 @@ from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
 from stages.pose._principal_point import better_camera, has_turned
-from stages.pose._right_angles import straighten
+from stages.pose._right_angles import assume_right_angle
 
 pycolmap = later("pycolmap")
 
@@ -168,8 +168,8 @@ class PlaceModel:
                 solved(other, converged, bent=True)
                 if _possible(other) and not has_diverged(focal_share(self.model), other):
                     self.model, self.bent = other, True
-        if refine_intrinsics and straighten(self.model, held_px):
-            self._assume(self.model.image(int(self.rows[0]) + 1).camera_id)
+        if refine_intrinsics and (camera_id := assume_right_angle(self.model, held_px)):
+            self._assume(camera_id)
             solved(self.model, ROUGHLY_CONVERGED, bent=self.bent)
         self.loss_scale_px = loss_scale_px(self.model)
 

@@ -23,7 +23,7 @@ from stages.pose._model_arrays import ModelArrays, poses_of
 
 pycolmap, spatial = later("pycolmap"), later("scipy.spatial")
 
-__all__ = ["RIGHT_ANGLE_WARNING", "right_angle_stretches", "straighten"]
+__all__ = ["RIGHT_ANGLE_WARNING", "assume_right_angle", "right_angle_stretches"]
 
 RIGHT_ANGLE_WARNING = (
     "the camera moves without turning, so its focal length was chosen to put two large planes at a "
@@ -58,7 +58,7 @@ class _Plane:
     """float64 [3, 3]."""
 
 
-def straighten(model: pycolmap.Reconstruction, earlier_px: float = 0.0) -> float:
+def assume_right_angle(model: pycolmap.Reconstruction, earlier_px: float) -> int:
     """Stretch a model so that two of its planes meet at a right angle, if its images allow that.
 
     Args:
@@ -66,13 +66,13 @@ def straighten(model: pycolmap.Reconstruction, earlier_px: float = 0.0) -> float
         earlier_px: A focal length that was found this way, for lack of planes now; 0: none.
 
     Returns:
-        The new focal length, px; 0 if the model is unchanged.
+        The id of the camera whose focal length was changed; 0 if the model is unchanged.
     """
     images = [model.image(image_id) for image_id in sorted(model.reg_image_ids())]
     camera = images[0].camera
     one_lens = all(image.camera_id == camera.camera_id for image in images)
     if not one_lens or is_fisheye(camera) or not is_sideways_estimate(model):
-        return 0.0
+        return 0
     T_world_camera = invert(poses_of(images))
     R, centers = T_world_camera[len(images) // 2, :3, :3], T_world_camera[:, :3, 3]
     origin, axis = centers.mean(axis=0), R[:, 2]
@@ -83,7 +83,7 @@ def straighten(model: pycolmap.Reconstruction, earlier_px: float = 0.0) -> float
     found += [earlier_px / camera.focal_length] if earlier_px else []
     stretch = next((one for one in found if allows_focal_length(model, one)), None)
     if stretch is None:
-        return 0.0
+        return 0
 
     def stretched(points: Array) -> Array:
         return points + (stretch - 1) * np.outer((points - origin) @ axis, axis)
@@ -95,7 +95,7 @@ def straighten(model: pycolmap.Reconstruction, earlier_px: float = 0.0) -> float
         image.frame.rig_from_world = pycolmap.Rigid3d(pose[:3])
     focal_px, cx, cy, k = camera.params
     model.cameras[camera.camera_id].params = [stretch * focal_px, cx, cy, stretch**2 * k]
-    return float(stretch * focal_px)
+    return camera.camera_id
 
 
 def right_angle_stretches(xyz: Array) -> list[float]:

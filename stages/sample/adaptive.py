@@ -111,14 +111,14 @@ class SelectionState:
             return []
         recent = {one.frame.index: one for one in self.recent if one.shot == preview.shot}
         own = preview.frame
-        earlier, before, after = (recent.get(own.index + side) for side in (-2, -1, 1))
-        change = [_change(one or preview, preview) for one in (before, after)]
-        frames = [
-            own if one is None or changed < REPEATED * max(change) else one.frame
-            for one, changed in zip((before, after), change, strict=True)
-        ]
-        if earlier and before and frames[1] is not own and _repeats(before, earlier, preview):
-            frames[0] = own
+        before, after = (recent.get(own.index + side, preview) for side in (-1, 1))
+        if _repeats(preview, after, before):
+            after = preview
+        earlier = recent.get(own.index - 2)
+        follows_copy = earlier is not None and _repeats(before, earlier, preview)
+        if _repeats(preview, before, after) or (follows_copy and after is not preview):
+            before = preview
+        frames = before.frame, after.frame
         period_ns = sensor_period_ns(self.times_ns)
         if period_ns is None:
             return [(one, one.pts_ns) for one in frames]
@@ -324,13 +324,10 @@ class Model(Stage[Config]):
             selection.ready.append((selection.last, sharpness))
 
 
-def _change(one: Preview, other: Preview) -> float:
-    return cv2.norm(one.thumbnail, other.thumbnail, cv2.NORM_L1)
-
-
 def _repeats(one: Preview, same: Preview, other: Preview) -> bool:
     """Return whether a frame is the same as that on one side of it, compared with the other."""
-    return _change(one, same) < REPEATED * _change(one, other)
+    small, large = (cv2.norm(one.thumbnail, side.thumbnail, cv2.NORM_L1) for side in (same, other))
+    return small < REPEATED * large
 
 
 def _named(preview: Preview) -> tuple[int, int]:
