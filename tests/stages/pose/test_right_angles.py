@@ -40,6 +40,7 @@ def test_a_wall_and_the_floor_give_the_stretch(stretch: float) -> None:
 def test_other_scenes_give_none() -> None:
     assert not right_angle_stretches(seen(WALL))
     assert not right_angle_stretches(seen(WALL, FLOOR)[:60])
+    assert not right_angle_stretches(seen(WALL, FLOOR, rough=0.012))
     assert not right_angle_stretches(seen(WALL, FLOOR, rough=0.03))
     # A floor along the viewing direction is at a right angle whatever the stretch.
     assert not right_angle_stretches(seen(WALL, 2 * FLOOR, pitch_deg=-2))
