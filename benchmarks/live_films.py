@@ -29,12 +29,15 @@ DRIFTING, NARROW = "drifting", 616
 drift as with a real lens, and the loop has something to correct."""
 ROLLING = "rolling-"
 """Beginning of the names of the films with a rolling shutter."""
+PHONE = "phone-"
+"""The same for those that have an optical stabilizer as well."""
 REPEATED = ROLLING + "repeated"
 """Name of the one in which every fourth frame is shown twice, as from 24 to 30 fps."""
 VARIED = {
     DRIFTING: "corridor",
     REPEATED: "loop",
     **{ROLLING + name: name for name in ("arc", "loop", "corridor", "shaken", "pan", "person")},
+    **{PHONE + name: name for name in ("arc", "loop", "corridor", "shaken", "pan", "person")},
 }
 """The film that each of these is made from."""
 EVERY = 6
@@ -129,7 +132,7 @@ def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     shown = (np.arange(int(slower * len(film.pts_s))) / slower).astype(np.int64)
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
-        images = _rolling(film) if name.startswith(ROLLING) else _narrowed(film)
+        images = _narrowed(film) if name == DRIFTING else _rolling(film, name.startswith(PHONE))
         encode(unfinished, [images[i] for i in shown], bframes=0)
         unfinished.replace(video)
     return replace(
@@ -149,9 +152,9 @@ def _narrowed(film: Filmed) -> list[Array]:
         return [one.to_ndarray(format="rgb24", width=NARROW, height=one.height) for one in frames]
 
 
-def _rolling(film: Filmed) -> list[Array]:
+def _rolling(film: Filmed, stabilized: bool) -> list[Array]:
     scene = FILMS[film.name](640)
-    bent = [rolling(scene, i, image) for i, image in enumerate(scene.images)]
+    bent = [rolling(scene, i, image, stabilized=stabilized) for i, image in enumerate(scene.images)]
     # A served camera rests on the first image. A second one shows that in the file as well.
     return [scene.images[0]] * 2 + bent[2:]
 

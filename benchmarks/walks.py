@@ -5,7 +5,8 @@
 The other benchmarks of growing places have one room for each kind of motion, and their options were
 chosen on those. Here each kind is filmed in other rooms. Every tenth frame of 30 a second is a
 keyframe, compressed as JPEG, and they arrive one by one with the options of preset live. With
-`--readout-ms`, the camera has a rolling shutter; `--uncorrected` leaves that as it is.
+`--readout-ms`, the camera has a rolling shutter; with `--stabilized`, four times the tremor and an
+optical stabilizer. `--uncorrected` leaves these as they are.
 
 A place is wrong if, in its last state, its focal length is off by more than 5 % or its trajectory
 by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once; with a shutter, 0.5.
@@ -44,6 +45,7 @@ from tests.support.scenes.staged import Staged, staged
 FIRST_SEED = 20
 EVERY = 10
 JPEG_QUALITY = 80
+STABILIZED_TREMOR = 4.0
 WRONG_FOCAL, WRONG_PERCENT = 0.05, 1.0
 
 LOOK_AROUND = Segment("pan-left", 4.5, 2.2)
@@ -123,11 +125,13 @@ def _compressed(image: Array) -> Array:
     return np.asarray(cv2.imdecode(coded, cv2.IMREAD_COLOR))
 
 
-def keyframes_of(whole: Staged, readout_s: float = 0.0) -> tuple[Keyframes, Staged]:
+def keyframes_of(
+    whole: Staged, readout_s: float = 0.0, *, stabilized: bool = False
+) -> tuple[Keyframes, Staged]:
     """Return the keyframes of a film, and the film of only these."""
     some = some_frames(whole, slice(None, None, EVERY))
-    if readout_s:
-        images, velocity = recorded(whole, EVERY, readout_s, _compressed)
+    if readout_s or stabilized:
+        images, velocity = recorded(whole, EVERY, readout_s, _compressed, stabilized=stabilized)
     else:
         images, velocity = np.stack([*map(_compressed, some.images)]), None
     keyframes = Keyframes(
@@ -142,10 +146,15 @@ def keyframes_of(whole: Staged, readout_s: float = 0.0) -> tuple[Keyframes, Stag
     return keyframes, some
 
 
-def measure(case: Case, readout_s: float, *, corrected: bool) -> Result:
+def measure(case: Case, readout_s: float, *, stabilized: bool, corrected: bool) -> Result:
     """Follow a film."""
-    keyframes, truth = keyframes_of(KINDS[case.kind](int(case.name)), readout_s)
-    stage = odometry.Model(odometry.Config(growth=1, rolling_shutter=corrected))
+    whole = KINDS[case.kind](seed := int(case.name))
+    if stabilized:
+        whole = unsteady(whole, STABILIZED_TREMOR, seed + 5)
+    keyframes, truth = keyframes_of(whole, readout_s, stabilized=stabilized)
+    stage = odometry.Model(
+        odometry.Config(growth=1, rolling_shutter=corrected, stabilizer=corrected)
+    )
     stage.open(Context(threads=1))
     first, places, cpu_s = 0, list[Views](), 0.0
     for count in range(2, len(truth) + 1):
@@ -198,12 +207,16 @@ def main() -> None:
     parser.add_argument("--results", type=Path, default=Path("walks.jsonl"))
     parser.add_argument("--only", nargs="*", choices=list(KINDS), default=list(KINDS))
     parser.add_argument("--readout-ms", type=float, default=0)
+    parser.add_argument("--stabilized", action="store_true")
     parser.add_argument("--uncorrected", action="store_true")
     arguments = parser.parse_args()
     seeds = range(FIRST_SEED, FIRST_SEED + arguments.rooms)
     cases = [Case(kind=kind, name=str(seed)) for kind in arguments.only for seed in seeds]
     run = partial(
-        measure, readout_s=arguments.readout_ms / 1000, corrected=not arguments.uncorrected
+        measure,
+        readout_s=arguments.readout_ms / 1000,
+        stabilized=arguments.stabilized,
+        corrected=not arguments.uncorrected,
     )
     results = measured(arguments.results, Result, cases, run)
     print(

@@ -23,6 +23,7 @@ pycolmap = later("pycolmap")
 __all__ = [
     "FOCAL_ADVICE",
     "LIKELY_FOCAL",
+    "STABILIZED_WARNING",
     "allows_focal_length",
     "determines_focal_length",
     "field_of_view_deg",
@@ -33,6 +34,7 @@ __all__ = [
     "has_prior",
     "is_far_too_long",
     "is_sideways_estimate",
+    "is_straight_estimate",
     "keeps_focal_length",
     "rough_focal_warning",
     "turns_farther",
@@ -41,6 +43,10 @@ __all__ = [
 
 FOCAL_ADVICE = (
     "give the field of view, such as pose.fov_deg=70, or turn the camera a little while it moves"
+)
+STABILIZED_WARNING = (
+    "the camera has an image stabilizer and moves without turning, so its focal length is unknown "
+    f"and the place may be too deep or too shallow: {FOCAL_ADVICE}"
 )
 ENOUGH_TURN = np.radians(2.0)
 """RMS angle between the optical axes and their mean from which an estimate is better than a prior.
@@ -107,9 +113,12 @@ def has_diverged(start: float, after: pycolmap.Reconstruction) -> bool:
     return not likely and _is_unknown(after)
 
 
-def allows_focal_length(model: pycolmap.Reconstruction, factor: float) -> bool:
-    """Return whether the images would fit as well with an estimated focal length times a factor."""
-    evidence, change = _evidence(model), abs(np.log(factor))
+def allows_focal_length(model: pycolmap.Reconstruction, factor: float, *, stabilized: bool) -> bool:
+    """Return whether the images would fit as well with an estimated focal length times a factor.
+
+    The tremor of a `stabilized` camera is no evidence: other offsets would explain it as well.
+    """
+    evidence, change = 0.0 if stabilized else _evidence(model), abs(np.log(factor))
     if change * (evidence - NO_EVIDENCE) > HIDDEN:
         return False
     if evidence >= LEAST_EVIDENCE:
@@ -117,9 +126,14 @@ def allows_focal_length(model: pycolmap.Reconstruction, factor: float) -> bool:
     return LIKELY_FOCAL[0] <= factor * focal_share(model) <= LIKELY_FOCAL[1]
 
 
+def is_straight_estimate(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length has no prior, and the camera moves without a turn."""
+    return not (has_prior(_cameras(model)) or determines_focal_length(model))
+
+
 def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera moves sideways without a turn."""
-    if has_prior(_cameras(model)) or determines_focal_length(model):
+    if not is_straight_estimate(model):
         return False
     axis = model.image(min(model.reg_image_ids())).viewing_direction()
     centers = _axes_and_centers(model)[1]
@@ -186,7 +200,7 @@ def focal_share(model: pycolmap.Reconstruction) -> float:
 
 def _is_unknown(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera turns too little to be seen."""
-    return not (determines_focal_length(model) or has_prior(_cameras(model)) or has_evidence(model))
+    return is_straight_estimate(model) and not has_evidence(model)
 
 
 def _evidence(model: pycolmap.Reconstruction) -> float:

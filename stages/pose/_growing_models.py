@@ -56,8 +56,8 @@ from stages.pose._place_mapper import SMALL, PlaceMapper
 from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
+from stages.pose._readouts import Readouts
 from stages.pose._refinement import SmoothedImages
-from stages.pose._rolling_shutter import RollingShutter
 from stages.pose._same_place import show_one_place
 from stages.pose._turns import contradicts_turn, turns_on_the_spot
 from stages.pose._views import views_from
@@ -99,7 +99,7 @@ class GrowingModels(PlaceMapper):
         seed: int,
         front_end: FrontEnd | None = None,
         lens: LensPrior = ANY_LENS,
-        rolling_shutter: bool = False,
+        readouts: Readouts | None = None,
     ) -> None:
         """Start without keyframes.
 
@@ -112,10 +112,10 @@ class GrowingModels(PlaceMapper):
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
             lens: What is known about the lens.
-            rolling_shutter: Whether one is looked for; see `readouts`.
+            readouts: What they are examined for; None: nothing.
         """
         super().__init__(
-            exact=exact, seed=seed, front_end=front_end, lens=lens, rolling_shutter=rolling_shutter
+            exact=exact, seed=seed, front_end=front_end, lens=lens, readouts=readouts or Readouts()
         )
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
         self._refines_given = refine_intrinsics
@@ -142,8 +142,14 @@ class GrowingModels(PlaceMapper):
         """Whether any model needs points with little parallax."""
         return any(place.turned for place in self._places)
 
-    def assumes_right_angle(self, model: pycolmap.Reconstruction) -> bool:
-        """Return whether the focal length of a model is one that was taken from a right angle."""
+    @property
+    def offset_px(self) -> float:
+        """RMS length of the offsets by a stabilizer; 0 without one."""
+        squares = [np.dot(one.offset_px, one.offset_px) for one in self.readouts.values()]
+        return float(np.sqrt(np.mean([one for one in squares if one] or [0])))
+
+    def assumes_focal_length(self, model: pycolmap.Reconstruction) -> bool:
+        """Return whether the focal length of a model is assumed, such as from a right angle."""
         camera_id = model.image(min(model.reg_image_ids())).camera_id
         return any(one.assumed == camera_id for one in self._places) and keeps_focal_length(model)
 
@@ -204,7 +210,7 @@ class GrowingModels(PlaceMapper):
         They must be `rectified` with the `readouts`.
         """
         some = copy(self)
-        some._recorded, some._shutter = self.features, RollingShutter()
+        some._recorded, some._readouts = self.features, Readouts()
         if self.readouts:
             some._smooth = SmoothedImages()
         some._take_over(keyframes)
@@ -223,7 +229,7 @@ class GrowingModels(PlaceMapper):
         return {
             "index": self.index,
             **pack_matches(self._recorded, self.pairs),
-            "shutter": self._shutter.snapshot(),
+            "readouts": self._readouts.snapshot(),
             "lenses": self._lenses.snapshot(),
             "places": [place.snapshot() for place in self._places],
             "tried": [*astuple(self._attempts), self._tried_join_at],
@@ -240,7 +246,7 @@ class GrowingModels(PlaceMapper):
             return
         self.index = state["index"]
         self._recorded, self.pairs = unpack_matches(state)
-        self._shutter.restore(state["shutter"])
+        self._readouts.restore(state["readouts"])
         self._lenses.restore(state["lenses"])
         *attempts, self._tried_join_at = state["tried"]
         self._attempts = Attempts(*attempts)
@@ -262,14 +268,15 @@ class GrowingModels(PlaceMapper):
             # Between earlier ones: the result must not depend on which of those arrived before.
             self.index, self._places, now = self.index[:0], [], []
             self._recorded, self.pairs, self._lenses = [], [], Lenses(self._lenses.given)
-            self._smooth, self._shutter = SmoothedImages(), RollingShutter()
+            self._smooth = SmoothedImages()
+            self._readouts.clear()
             self._attempts, self._tried_join_at = Attempts(), 0
             new = np.arange(len(keyframes.index))
         self.index = keyframes.index
         if now != list(range(len(now))):
             self._smooth = SmoothedImages()
             self._recorded, self.pairs = renumbered(self._recorded, self.pairs, now, len(number))
-            self._shutter.forget(keyframes)
+            self._readouts.forget(keyframes)
             self._correct_features(keyframes)
             self._places = [
                 moved for place in self._places if (moved := self._moved(keyframes, place, now))
@@ -352,7 +359,7 @@ class GrowingModels(PlaceMapper):
             place.settle(refine_intrinsics=self._refines)
         elif closed or outdated or count >= (1 + share) * place.refined_at:
             self._refine(place, keyframes, row, background=count > SMALL)
-        self._follow_shutter(place, keyframes)
+        self._follow_readouts(place, keyframes)
         if self._exact and count <= SMALL:
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
@@ -441,7 +448,8 @@ class GrowingModels(PlaceMapper):
             place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
             # A change would leave the keypoints of those that were found behind.
             if place and not found:
-                self._fit_shutter(place, keyframes, again=not self._places)
+                again = not self._places or self._readouts.is_stabilized(keyframes, rows[-1])
+                self._fit_readouts(place, keyframes, again=again)
             if place and only_turns(place.model):
                 self._attempts = Attempts()
                 return None
@@ -463,7 +471,7 @@ class GrowingModels(PlaceMapper):
         return place
 
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        self._follow_shutter(place, keyframes)
+        self._follow_readouts(place, keyframes)
         lenses, mapped = self._lenses.alternatives(keyframes), partial(self._mapped, keyframes)
         # Places share their cameras.
         fisheyes = self._lenses.as_fisheyes(keyframes) if len(self._places) == 1 else []

@@ -21,7 +21,13 @@ from stages.pose._cameras import with_usable_intrinsics
 from stages.pose._coverage import Coverage
 from stages.pose._doubts import Doubts, LensDoubts, stretch_warning
 from stages.pose._failure_reasons import enough_views, why_no_motion
-from stages.pose._focal_length import has_evidence, keeps_focal_length, rough_focal_warning
+from stages.pose._focal_length import (
+    STABILIZED_WARNING,
+    has_evidence,
+    is_straight_estimate,
+    keeps_focal_length,
+    rough_focal_warning,
+)
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
 from stages.pose._lenses import has_zoomed
@@ -30,8 +36,8 @@ from stages.pose._mapping_options import MappingOptions
 from stages.pose._model_arrays import ModelArrays
 from stages.pose._place_mapper import SMALL
 from stages.pose._places import select, with_largest
+from stages.pose._readouts import Readouts, rectified
 from stages.pose._right_angles import RIGHT_ANGLE_WARNING
-from stages.pose._rolling_shutter import rectified
 from stages.pose._slow_zoom import zooms_slowly
 from stages.pose._structure import (
     GOOD_SHARE,
@@ -82,6 +88,9 @@ class OdometryOptions(MappingOptions):
     rolling_shutter: bool = Field(
         True, description="correct a rolling shutter if the images show one"
     )
+    stabilizer: bool = Field(
+        True, description="correct the shifts of an image stabilizer if the images show one"
+    )
     refine: bool = Field(
         False,
         description="refine the finished place as a whole, and make depth and surface again from "
@@ -95,7 +104,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 25
+    version = 26
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int]:
@@ -128,7 +137,9 @@ class Odometry(StructureFromMotion[C]):
             exact=self.config.growth < EXACT,
             seed=context.seed,
             lens=self.config.lens,
-            rolling_shutter=self.config.rolling_shutter,
+            readouts=Readouts(
+                rolling_shutter=self.config.rolling_shutter, stabilizer=self.config.stabilizer
+            ),
         )
 
     def process(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:
@@ -148,8 +159,11 @@ class Odometry(StructureFromMotion[C]):
         if self._models.twins and not twins:
             self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
-        if readouts := self._models.readouts:
-            self.measure("readout_ms", 1000 * abs(readouts[max(readouts)].seconds))
+        readouts = self._models.readouts
+        if rolling := [one.seconds for one in readouts.values() if one.seconds]:
+            self.measure("readout_ms", 1000 * abs(rolling[-1]))
+        if offset_px := self._models.offset_px:
+            self.measure("stabilizer_px", offset_px)
         if keyframes.growing:
             self._warn_without_place(keyframes)
             return self._views_so_far(keyframes)
@@ -247,8 +261,11 @@ class Odometry(StructureFromMotion[C]):
         return why_no_motion(keyframes)
 
     def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
-        """Name the assumption of a right angle that the images cannot test, or a rough estimate."""
-        if self._models.assumes_right_angle(model) and not has_evidence(model):
+        """Name an assumed focal length that the images cannot test, or a rough estimate."""
+        assumed = self._models.assumes_focal_length(model)
+        if self._models.offset_px and (assumed or is_straight_estimate(model)):
+            return STABILIZED_WARNING
+        if assumed and not has_evidence(model):
             return RIGHT_ANGLE_WARNING
         return super()._focal_warning(model) or rough_focal_warning(model)
 
@@ -311,7 +328,7 @@ class Odometry(StructureFromMotion[C]):
         text = self._doubts.warning(model, arrays, self._models.pairs, keyframes)
         if not text and self.config.growth < EXACT:
             # A right angle is tested whenever a small model converges.
-            tested = self._models.assumes_right_angle(model) and len(arrays.image_id) <= SMALL
+            tested = self._models.assumes_focal_length(model) and len(arrays.image_id) <= SMALL
             text = self._lens_doubts.warning(model, arrays, keyframes, tested=tested)
         if text:
             self.warn(text)

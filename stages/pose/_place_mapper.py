@@ -21,8 +21,8 @@ from stages.pose._pair_selection import pairs_around, pairs_until
 from stages.pose._patch_alignment import RADIUS_PX
 from stages.pose._place_model import PlaceModel
 from stages.pose._readout import Readout
+from stages.pose._readouts import Readouts, move_keypoints
 from stages.pose._refinement import SmoothedImages, refine_observations
-from stages.pose._rolling_shutter import RollingShutter, move_keypoints, readout_step
 from stages.pose._turns import follow_turn, is_supported, restore_turns, turns_on_the_spot
 
 pycolmap = later("pycolmap")
@@ -32,8 +32,10 @@ __all__ = ["SMALL", "PlaceMapper"]
 UNNOTICED = 2
 """Number of keyframes before the first one found to zoom that get their own focal lengths too.
 Measured on eight films: at most 0.06 % off; without this and `_zoom.GOING_ON`, 1.3 %."""
-ROUNDS = 3
-"""Maximum number of changes of the duration of a readout at a time."""
+ROUNDS = 6
+"""Maximum number of changes of the readouts at a time."""
+OFFSET_ERROR_PX = 1.0
+"""Error of the offsets of a stabilizer in a turn. It hides the parallax of a hand's tremor."""
 SMALL = 60
 """Number of images up to which a model is refined until it converges, with refined observations:
 larger ones determine focal length and depth anyway. Measured on 12 keyframes of a sideways walk:
@@ -53,14 +55,14 @@ class PlaceMapper:
         seed: int,
         front_end: FrontEnd | None,
         lens: LensPrior,
-        rolling_shutter: bool,
+        readouts: Readouts,
     ) -> None:
         """Start without keyframes."""
         self._exact, self._front_end, self._seed = exact, front_end, seed
         self._refines = True
         self._lenses = Lenses(lens)
         self._smooth = SmoothedImages()
-        self._shutter, self._may_roll = RollingShutter(), rolling_shutter
+        self._readouts = readouts
         self._places: list[PlaceModel] = []
         """The last one is where the camera is."""
         self._recorded: list[Features] = []
@@ -68,7 +70,7 @@ class PlaceMapper:
         self.features: list[Features] = []
         """The same as the models have them, corrected by the `readouts`."""
         self.readouts: dict[int, Readout] = {}
-        """By image id; empty for a global shutter."""
+        """By image id; empty for a global shutter without a stabilizer."""
         self.pairs: list[Pair] = []
         """Verified matches."""
 
@@ -84,40 +86,48 @@ class PlaceMapper:
         return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
 
     def _correct_features(self, keyframes: Keyframes) -> None:
-        self.readouts = self._shutter.readouts(keyframes)
-        self.features = self._shutter.corrected(self._recorded, keyframes, self.readouts)
+        self.readouts = self._readouts.of(keyframes)
+        self.features = self._readouts.corrected(self._recorded, keyframes, self.readouts)
 
-    def _fit_shutter(self, place: PlaceModel, keyframes: Keyframes, *, again: bool = False) -> bool:
-        """Estimate the duration of the readout if that is due; return whether it has changed.
+    def _move_keypoints(self, places: list[PlaceModel], keyframes: Keyframes) -> None:
+        """Correct the features and some places by readouts that have changed."""
+        old = self.readouts
+        self._correct_features(keyframes)
+        for place in places:
+            move_keypoints(place.model, old, self.readouts)
+
+    def _fit_readouts(
+        self, place: PlaceModel, keyframes: Keyframes, *, again: bool = False
+    ) -> bool:
+        """Estimate the readouts if that is due; return whether they have changed.
 
         The keypoints of all places are then moved, and this one is adjusted.
         """
-        if not self._may_roll or keyframes.velocity is None:
-            return False
-        shot = int(keyframes.shot[place.rows[-1]])
-        rows = [row for row in place.rows.tolist() if keyframes.shot[row] == shot]
-        if not self._shutter.due(shot, len(rows), again=again):
+        if not self._readouts.due(place, keyframes, again=again):
             return False
         places = [place, *(one for one in self._places if one is not place)]
         for done in range(ROUNDS):
-            seconds, old = self._shutter.seconds(shot), self.readouts
-            own = {row + 1: Readout.of(keyframes, row, seconds) for row in rows}
-            if not self._shutter.take(shot, readout_step(place.model, own, place.loss_scale_px)):
+            if not self._readouts.improve(place, keyframes, focal=self._refines):
                 return done > 0
-            self._correct_features(keyframes)
+            self._move_keypoints(places, keyframes)
             for one in places:
-                move_keypoints(one.model, old, self.readouts)
                 # A pending adjustment would undo the correction.
                 one.adjustment = None
             # The distortion was judged without it.
             place.judged_at = 0
-            place.converge(ROUGHLY_CONVERGED, refine_intrinsics=self._refines)
+            self._adjust(place, keyframes, ROUGHLY_CONVERGED)
         return True
 
-    def _follow_shutter(self, place: PlaceModel, keyframes: Keyframes) -> None:
+    def _follow_readouts(self, place: PlaceModel, keyframes: Keyframes) -> None:
         """Do the same for a place that was accepted, whose lens later keyframes begin with."""
-        if self._fit_shutter(place, keyframes):
+        if self._fit_readouts(place, keyframes):
             self._lenses.update(place.model)
+
+    def _align(self, place: PlaceModel, keyframes: Keyframes, row: int | None) -> None:
+        """Refine new observations, and the offsets around the keyframe that was added, if any."""
+        self._refine_observations(place, keyframes)
+        if row is not None and self._readouts.follow(place, keyframes, row):
+            self._move_keypoints([place], keyframes)
 
     def _follow_zoom(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -166,8 +176,9 @@ class PlaceMapper:
             self._lenses.update(place.model)
 
     def _follow_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        align = partial(self._refine_observations, place, keyframes)
-        follow_turn(place, row + 1, self.pairs, align)
+        if self._readouts.is_stabilized(keyframes, row):
+            place.off_center_px = max(place.off_center_px, OFFSET_ERROR_PX)
+        follow_turn(place, row + 1, self.pairs, partial(self._align, place, keyframes, row))
 
     def _located(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -177,7 +188,7 @@ class PlaceMapper:
         Where few points are in view, more may match something else that looks the same. A pose
         that jumps there is found again, from the nearest keyframes alone.
         """
-        mapper = self._mapper(place, keyframes, pairs)
+        mapper = self._mapper(place, keyframes, pairs, row)
         if not mapper.locate(row + 1):
             mapper.close()
             return None
@@ -194,9 +205,13 @@ class PlaceMapper:
         pairs = [p for p in pairs if (p.i, p.j) not in distant]
         return self._located(place, keyframes, pairs, row)
 
-    def _mapper(self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair]) -> Mapper:
+    def _mapper(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int | None = None
+    ) -> Mapper:
+        """Return a mapper of a place; `row` is the only keyframe that it may add, if known."""
         # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
         exact = self._exact or place.model.num_reg_images() > SMALL
+        exact |= row is not None and self._readouts.is_stabilized(keyframes, row)
         return Mapper(
             place.model,
             fill_cache(self.features, self._lenses.of(keyframes), pairs),
@@ -204,7 +219,7 @@ class PlaceMapper:
             refine_intrinsics=self._refines,
             loss_scale_px=place.loss_scale_px if exact else None,
             keep_narrow=place.turned,
-            triangulated=lambda: exact and self._refine_observations(place, keyframes),
+            triangulated=lambda: exact and self._align(place, keyframes, row),
         )
 
     def _refine(
@@ -251,4 +266,8 @@ class PlaceMapper:
     ) -> None:
         if place.model.num_reg_images() <= SMALL:
             self._refine_observations(place, keyframes)
-        place.converge(converged, refine_intrinsics=self._refines)
+        self._adjust(place, keyframes, converged)
+
+    def _adjust(self, place: PlaceModel, keyframes: Keyframes, converged: float) -> None:
+        stabilized = self._readouts.is_stabilized(keyframes, place.rows[-1])
+        place.converge(converged, refine_intrinsics=self._refines, stabilized=stabilized)

@@ -20,7 +20,7 @@ from stages.pose._mapping import MAX_DISTORTION
 from stages.pose._model_arrays import poses_of
 from stages.pose._near_points import remove_near_points
 from stages.pose._principal_point import better_camera, has_turned
-from stages.pose._right_angles import assume_right_angle
+from stages.pose._right_angles import assume_right_angle, assume_usual_lens
 
 pycolmap = later("pycolmap")
 
@@ -67,7 +67,7 @@ class PlaceModel:
     remapped: int = 0
     """Total number of images of the attempts to map it again."""
     assumed: int = 0
-    """Id of the camera whose focal length is held since it gives a right angle; 0 if none is."""
+    """Id of the camera whose focal length is assumed, and so held; 0 if none is."""
     loss_scale_px: float = LOSS_SCALE_PX[1]
     """Scale of the robust loss that suits the errors of the observations."""
     refined: dict[int, Array] = field(default_factory=dict[int, Array])
@@ -131,15 +131,20 @@ class PlaceModel:
             )
         )
 
-    def converge(self, converged: float, *, refine_intrinsics: bool) -> None:
+    def converge(
+        self, converged: float, *, refine_intrinsics: bool, stabilized: bool = False
+    ) -> None:
         """Finish what the mapper's few iterations leave: wrong focal length and depth.
 
         A lens counts as free of distortion unless the images contradict it: few images hardly
         determine both distortion and focal length. Where they hardly determine the focal length
-        itself, it is taken from a right angle in the scene, and held until the next call.
+        itself, it is taken from a right angle in the scene, and held until the next call. A
+        `stabilized` camera then gives no estimate at all, and begins with a usual lens.
         """
         held_px = self.model.cameras[self.assumed].focal_length if self.assumed else 0.0
         self._assume(0)
+        guessed = assume_usual_lens(self.model, held_px) if stabilized and refine_intrinsics else 0
+        self._assume(guessed)
         count = self.converged_at = self.model.num_reg_images()
         self.model.update_point_3d_errors()
         self.loss_scale_px = loss_scale_px(self.model)
@@ -168,9 +173,12 @@ class PlaceModel:
                 solved(other, converged, bent=True)
                 if _possible(other) and not has_diverged(focal_share(self.model), other):
                     self.model, self.bent = other, True
-        if refine_intrinsics and (camera_id := assume_right_angle(self.model, held_px)):
-            self._assume(camera_id)
-            solved(self.model, ROUGHLY_CONVERGED, bent=self.bent)
+        if refine_intrinsics:
+            self._assume(0)
+            found = assume_right_angle(self.model, 0 if guessed else held_px, stabilized=stabilized)
+            self._assume(found or guessed)
+            if found:
+                solved(self.model, ROUGHLY_CONVERGED, bent=self.bent)
         self.loss_scale_px = loss_scale_px(self.model)
 
     def center(self, image_id: int, *, given: bool) -> bool:

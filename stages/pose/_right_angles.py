@@ -17,13 +17,25 @@ import numpy as np
 from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import invert
+from stages.pose._cameras import FOCAL_GUESS
 from stages.pose._fisheye import is_fisheye
-from stages.pose._focal_length import FOCAL_ADVICE, allows_focal_length, is_sideways_estimate
+from stages.pose._focal_length import (
+    FOCAL_ADVICE,
+    allows_focal_length,
+    focal_share,
+    is_sideways_estimate,
+    is_straight_estimate,
+)
 from stages.pose._model_arrays import ModelArrays, poses_of
 
 pycolmap, spatial = later("pycolmap"), later("scipy.spatial")
 
-__all__ = ["RIGHT_ANGLE_WARNING", "assume_right_angle", "right_angle_stretches"]
+__all__ = [
+    "RIGHT_ANGLE_WARNING",
+    "assume_right_angle",
+    "assume_usual_lens",
+    "right_angle_stretches",
+]
 
 RIGHT_ANGLE_WARNING = (
     "the camera moves without turning, so its focal length was chosen to put two large planes at a "
@@ -58,44 +70,77 @@ class _Plane:
     """float64 [3, 3]."""
 
 
-def assume_right_angle(model: pycolmap.Reconstruction, earlier_px: float) -> int:
+def assume_right_angle(
+    model: pycolmap.Reconstruction, earlier_px: float, *, stabilized: bool
+) -> int:
     """Stretch a model so that two of its planes meet at a right angle, if its images allow that.
 
     Args:
-        model: Adjusted with a free focal length. If it is stretched, it must be adjusted again.
+        model: Adjusted. If it is stretched, it must be adjusted again.
         earlier_px: A focal length that was found this way, for lack of planes now; 0: none.
+        stabilized: Whether the camera has a stabilizer.
 
     Returns:
         The id of the camera whose focal length was changed; 0 if the model is unchanged.
     """
-    images = [model.image(image_id) for image_id in sorted(model.reg_image_ids())]
-    camera = images[0].camera
-    one_lens = all(image.camera_id == camera.camera_id for image in images)
-    if not one_lens or is_fisheye(camera) or not is_sideways_estimate(model):
+    camera = _only_camera(model)
+    if camera is None or not is_sideways_estimate(model):
         return 0
-    T_world_camera = invert(poses_of(images))
-    R, centers = T_world_camera[len(images) // 2, :3, :3], T_world_camera[:, :3, 3]
-    origin, axis = centers.mean(axis=0), R[:, 2]
+    _, origin, R = _straight_path(model)
     arrays = ModelArrays.of(model)
     views = np.bincount(arrays.observations()[0], minlength=len(arrays.points))
     xyz = (arrays.points[views >= LEAST_VIEWS] - origin) @ R
     found = right_angle_stretches(xyz[xyz[:, 2] > 0])
     found += [earlier_px / camera.focal_length] if earlier_px else []
-    stretch = next((one for one in found if allows_focal_length(model, one)), None)
+    allowed = (one for one in found if allows_focal_length(model, one, stabilized=stabilized))
+    stretch = next(allowed, None)
     if stretch is None:
         return 0
+    _stretch(model, camera, stretch)
+    return camera.camera_id
+
+
+def assume_usual_lens(model: pycolmap.Reconstruction, earlier_px: float) -> int:
+    """Stretch a model whose camera moves straight to the focal length that most cameras have.
+
+    One that was assumed earlier stays. Arguments and result are as for `assume_right_angle`.
+    """
+    camera = _only_camera(model)
+    if camera is None or not is_straight_estimate(model):
+        return 0
+    if not earlier_px:
+        _stretch(model, camera, FOCAL_GUESS / focal_share(model))
+    return camera.camera_id
+
+
+def _only_camera(model: pycolmap.Reconstruction) -> pycolmap.Camera | None:
+    """Return the camera of all images; None if there are several, or it is a fisheye."""
+    first, *others = {model.image(image_id).camera_id for image_id in model.reg_image_ids()}
+    return None if others or is_fisheye(model.cameras[first]) else model.cameras[first]
+
+
+def _straight_path(model: pycolmap.Reconstruction) -> tuple[Array, Array, Array]:
+    """Return the poses [V, 4, 4] by image id, their mean center, and the middle one's axes."""
+    T_world_camera = invert(poses_of(map(model.image, sorted(model.reg_image_ids()))))
+    middle = T_world_camera[len(T_world_camera) // 2]
+    return T_world_camera, T_world_camera[:, :3, 3].mean(axis=0), middle[:3, :3]
+
+
+def _stretch(model: pycolmap.Reconstruction, camera: pycolmap.Camera, stretch: float) -> None:
+    """Multiply the focal length, and the depth along the viewing direction, by a factor."""
+    T_world_camera, origin, R = _straight_path(model)
+    arrays, axis = ModelArrays.of(model), R[:, 2]
 
     def stretched(points: Array) -> Array:
         return points + (stretch - 1) * np.outer((points - origin) @ axis, axis)
 
     for point_id, position in zip(arrays.point_id.tolist(), stretched(arrays.points), strict=True):
         model.point3D(point_id).xyz = position
-    T_world_camera[:, :3, 3] = stretched(centers)
-    for image, pose in zip(images, invert(T_world_camera), strict=True):
-        image.frame.rig_from_world = pycolmap.Rigid3d(pose[:3])
+    T_world_camera[:, :3, 3] = stretched(T_world_camera[:, :3, 3])
+    for image_id, pose in zip(arrays.image_id.tolist(), invert(T_world_camera), strict=True):
+        model.image(image_id).frame.rig_from_world = pycolmap.Rigid3d(pose[:3])
     focal_px, cx, cy, k = camera.params
-    model.cameras[camera.camera_id].params = [stretch * focal_px, cx, cy, stretch**2 * k]
-    return camera.camera_id
+    camera.params = [stretch * focal_px, cx, cy, stretch**2 * k]
 
 
 def right_angle_stretches(xyz: Array) -> list[float]:

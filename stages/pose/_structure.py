@@ -238,7 +238,7 @@ class StructureFromMotion(ColmapStage[C]):
         if verdict.doubtful:
             why = verdict.reason(place.keyframes.pts_ns)
             if verdict.bent and not (self.context.grows or place.keyframes.names):
-                why += "; pose.model=odometry corrects a rolling shutter"
+                why += "; pose.model=odometry corrects a rolling shutter and a stabilizer"
             self.lost("reliable poses", why)
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
         self._warn_of_camera(place.model, views, place.keyframes)

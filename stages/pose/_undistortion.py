@@ -42,7 +42,7 @@ class Resampling:
         self._source = source
 
     def through(self, readout: Readout | None) -> Resampling:
-        """Return the same for an image whose rolling shutter is to be corrected as well."""
+        """Return the same for an image whose readout is to be corrected as well."""
         if readout is None:
             return self
         source = _pixels(*readout.size) if self._source is None else self._source
@@ -172,10 +172,10 @@ class UndistortedKeyframes:
         values = getattr(keyframes, name)
         # The mask of a keyframe changes when an overlay is found later.
         contents = [zlib.crc32(np.packbits(values[row])) if name == "masks" else 0 for row in rows]
-        seconds = [readouts[row + 1].seconds if row + 1 in readouts else 0.0 for row in rows]
-        keys = zip(lenses, rows, keyframes.index[rows].tolist(), contents, seconds, strict=True)
+        moved = [readouts[row + 1].key if row + 1 in readouts else () for row in rows]
+        keys = zip(lenses, rows, keyframes.index[rows].tolist(), contents, moved, strict=True)
 
-        def resampled(key: tuple[Undistortion, int, int, int, float]) -> Array:
+        def resampled(key: tuple[Undistortion, int, int, int, object]) -> Array:
             lens, row, *_ = key
             return RESAMPLED[name](lens.resampling.through(readouts.get(row + 1)), values[row])
 

@@ -173,4 +173,4 @@ def test_the_model_for_files_names_the_one_that_corrects_a_shutter() -> None:
     shown = filmed()[0]
     _, events = pose(select(shown, shown.index < 9), features=500)
     (loss,) = (one for one in events if isinstance(one, Loss))
-    assert loss.why.endswith("pose.model=odometry corrects a rolling shutter")
+    assert loss.why.endswith("pose.model=odometry corrects a rolling shutter and a stabilizer")

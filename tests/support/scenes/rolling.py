@@ -1,10 +1,11 @@
-"""Films through a rolling shutter, resampled from those of a global one with their true depth."""
+"""Films through a rolling shutter and a stabilizer, resampled from plain ones with their depth."""
 
 from collections.abc import Callable
 from dataclasses import replace
 
 import cv2
 import numpy as np
+from scipy.ndimage import gaussian_filter1d
 from scipy.spatial.transform import Rotation
 
 from pipeline.contract import ADJACENT_WIDTH_PX
@@ -16,10 +17,29 @@ READOUT_S = 0.025
 """Time from the first to the last line, as of a webcam."""
 COLUMNS = 160
 """Width at which the motion of the pixels is computed."""
+SMOOTHED, REMOVED, RANGE = 12, 0.9, 0.02
+"""Of a stabilizer: standard deviation in frames of the mean that it follows, the share of the other
+motion that it removes, and its largest shift as a share of the width."""
 Coded = Callable[[np.ndarray], np.ndarray]
 
 
-def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_S) -> np.ndarray:
+def stabilizer_offsets(film: Staged) -> np.ndarray:
+    """Return by how much an optical stabilizer shifts each frame, ``float64 [T, 2]`` px."""
+    R, margin, most_px = film.T_world_camera[:, :3, :3], 4 * SMOOTHED, RANGE * film.width
+    axes = np.pad(R[:, :, 2], ((margin, margin), (0, 0)), "reflect", reflect_type="odd")
+    mean = np.einsum("tji,tj->ti", R, gaussian_filter1d(axes, SMOOTHED, axis=0)[margin:-margin])
+    seen_px = film.path.focal_px[:, None] * mean[:, :2] / mean[:, 2:]
+    return -REMOVED * most_px * np.tanh(seen_px / most_px)
+
+
+def rolling(
+    film: Staged,
+    i: int,
+    image: np.ndarray,
+    readout_s: float = READOUT_S,
+    *,
+    stabilized: bool = False,
+) -> np.ndarray:
     """Return the image of frame i as if its lines had been exposed one after the other.
 
     The camera turns, moves and zooms as between the frames before and after it.
@@ -35,20 +55,28 @@ def rolling(film: Staged, i: int, image: np.ndarray, readout_s: float = READOUT_
     seen = ray + share[..., None] * (np.cross(turn, ray) + near * step)
     zoom = (film.camera(b).focal_px / film.camera(a).focal_px) ** share[..., None]
     flow = (seen[..., :2] / seen[..., 2:] / zoom - ray[..., :2]) * film.camera(i).focal_px
+    if stabilized:
+        offsets_px = stabilizer_offsets(film)
+        flow -= offsets_px[i] + share[..., None] * (offsets_px[b] - offsets_px[a])
     pixels = np.stack(np.meshgrid(np.arange(film.width), np.arange(film.height)), axis=-1)
     source = (pixels + cv2.resize(flow, (film.width, film.height))).astype(np.float32)
     return cv2.remap(image, source, None, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
 
 
 def recorded(
-    film: Staged, every: int, readout_s: float = READOUT_S, coded: Coded = np.asarray
+    film: Staged,
+    every: int,
+    readout_s: float = READOUT_S,
+    coded: Coded = np.asarray,
+    *,
+    stabilized: bool = False,
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return `Keyframes.images` and `velocity` of every so-manieth frame, after a compression."""
     images, velocity = [], []
     for i in range(0, len(film), every):
         frames = [max(i - 1, 0), i, min(i + 1, len(film) - 1)]
         before, image, after = (
-            coded(rolling(film, n, one, readout_s))
+            coded(rolling(film, n, one, readout_s, stabilized=stabilized))
             for n, one in zip(frames, some_frames(film, frames).images, strict=True)
         )
         small = ADJACENT_WIDTH_PX, ADJACENT_WIDTH_PX * film.height // film.width
