@@ -39,6 +39,7 @@ __all__ = [
     "rough_focal_warning",
     "turns_farther",
     "unusual_lens_warning",
+    "wide_lens_warning",
 ]
 
 FOCAL_ADVICE = (
@@ -76,6 +77,10 @@ leave without evidence. Measured on a slider: from 2.2, a later turn no longer c
 LONGEST_FOCAL = 1.8
 """Such a share from which a model without evidence is probably wrong. Measured before a mirror: 2.5
 in a wrong one; on a slider, 1.35 in one that later images corrected."""
+WIDE_FOCAL, WIDE_IMAGES = 0.65, 8
+"""Such a share, 75 degrees of view, below which a tremor may have been stabilized; and the number of
+images from which that is reported. Measured on seven rendered walks: 0.46 to 0.65 instead of 0.75
+or 0.8, in two of them with residuals like noise."""
 USUAL_DEG = (20.0, 125.0)
 """Range of fields of view that an estimate is believed in. Measured on real footage with a zoom
 that was taken for a motion: 7 to 12 degrees, and residuals like noise."""
@@ -166,6 +171,21 @@ def rough_focal_warning(model: pycolmap.Reconstruction) -> str:
     return (
         "the camera hardly turns, so its focal length and the depth of the place may be several "
         f"percent off: {FOCAL_ADVICE}"
+    )
+
+
+def wide_lens_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about a short focal length that only a tremor gives; else nothing.
+
+    A stabilizer removes the motion of the center of the image, but not that of the border against
+    it. That is how a wide lens turns.
+    """
+    wide = focal_share(model) < WIDE_FOCAL and not is_fisheye(next(_cameras(model)))
+    if not (wide and model.num_reg_images() >= WIDE_IMAGES and is_straight_estimate(model)):
+        return ""
+    return (
+        "the camera hardly turns and seems to have a wide lens; if it has an image stabilizer "
+        f"instead, as phones do, the place is too shallow: {FOCAL_ADVICE}"
     )
 
 

@@ -130,6 +130,7 @@ class Lenses:
         *,
         newest: bool = False,
         likely: bool = False,
+        stabilized: bool = False,
     ) -> bool:
         """Give a keyframe the camera of its nearest match in a model, or a new one after a zoom.
 
@@ -141,6 +142,7 @@ class Lenses:
             model: Model without it.
             newest: Whether the later keyframes of its shot get the same camera.
             likely: Whether it is just before a zoom that was found.
+            stabilized: Whether its camera has a stabilizer.
 
         Returns:
             Whether a zoom begins with it.
@@ -155,7 +157,7 @@ class Lenses:
         same_shot = keyframes.shot[beside] == keyframes.shot[row]
         before = beside + int(np.sign(beside - row))
         likely |= has_zoomed(model) and is_zooming(model, beside + 1, before + 1)
-        camera = camera_after(model, features, pair, row, likely=likely)
+        camera = camera_after(model, features, pair, row, likely=likely, stabilized=stabilized)
         if camera and not (likely or _is_sound(model, pairs)):
             camera = None
         if camera:

@@ -133,13 +133,21 @@ class PlaceMapper:
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
     ) -> None:
         """Choose the camera of a new keyframe; where a zoom begins, also of those just before."""
-        follow = partial(self._lenses.follow_zoom, keyframes, self.features, pairs, row)
-        if follow(place.model, newest=True):
+        if self._choose_camera(place, keyframes, pairs, row, newest=True):
             again = [one for one in place.rows[FIRST:].tolist() if row - UNNOTICED <= one < row]
             place.take_out(again)
             for one in again:
                 self._register_earlier(place, keyframes, one, one, zooms=True)
-            follow(place.model, newest=True, likely=True)
+            self._choose_camera(place, keyframes, pairs, row, newest=True, likely=True)
+
+    def _choose_camera(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int, **options: bool
+    ) -> bool:
+        """Call `Lenses.follow_zoom` with some of its options."""
+        options["stabilized"] = self._readouts.is_stabilized(keyframes, row)
+        return self._lenses.follow_zoom(
+            keyframes, self.features, pairs, row, place.model, **options
+        )
 
     def _register_earlier(
         self,
@@ -152,9 +160,7 @@ class PlaceMapper:
     ) -> bool:
         """Add a keyframe that was left out, with the matches up to `row`; return if it was."""
         pairs = pairs_around(self.pairs, earlier, row)
-        self._lenses.follow_zoom(
-            keyframes, self.features, pairs, earlier, place.model, likely=zooms
-        )
+        self._choose_camera(place, keyframes, pairs, earlier, likely=zooms)
         mapper = self._located(place, keyframes, pairs, earlier)
         if mapper is None:
             return False

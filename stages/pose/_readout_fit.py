@@ -18,12 +18,14 @@ from stages.pose._readout import Readout
 
 pycolmap, sparse = later("pycolmap"), later("scipy.sparse")
 
-__all__ = ["ReadoutFit", "ReadoutStep"]
+__all__ = ["ReadoutFit", "ReadoutStep", "offset_among"]
 
 POSE, OWN = 6, 8
 """Numbers of the unknowns of a pose, and of an image: its pose and its offset."""
 FOCAL, DISTORTION, DURATION = SHARED = range(-3, 0)
 """Columns of the unknowns of all images."""
+REWEIGHTINGS = 4
+"""Number of fits of a single image."""
 USUAL_OFFSET = 0.01
 """Standard deviation of the prior on an offset, as a share of the longer side. Before a flat wall,
 the images do not distinguish an offset from a translation."""
@@ -112,6 +114,29 @@ class ReadoutFit:
             offsets_px={image_id: change[own] for image_id, own in columns.items()},
             remaining=1 - float(change @ gradient / self._squares),
         )
+
+
+def offset_among(camera: pycolmap.Camera, xyz: Array, xy: Array) -> Array:
+    """Return the offset [2] px of an image among known points; its pose and focal length are free.
+
+    Args:
+        camera: That of the image.
+        xyz: The points in its frame, float64 [N, 3].
+        xy: Their keypoints, float64 [N, 2] px.
+    """
+    residual = xy - camera.img_from_cam(xyz)
+    seen = np.isfinite(residual).all(axis=1)
+    if seen.sum() < OWN:
+        return np.zeros(2)
+    residual, values = residual[seen], _derivatives(xyz[seen])[..., : OWN + 1]
+    diagonal, change = np.full(OWN + 1, 1e-6), np.zeros(OWN + 1)
+    diagonal[POSE:OWN] = (USUAL_OFFSET * max(camera.width, camera.height)) ** -2
+    for _ in range(REWEIGHTINGS):
+        square = np.sum((residual - values @ change) ** 2, axis=1)
+        weighted = values / (square + MEDIANS**2 * np.median(square) + 1e-9)[:, None, None]
+        hessian = np.einsum("nij,nik->jk", weighted, values) + np.diag(diagonal)
+        change = np.linalg.solve(hessian, np.einsum("nij,ni->j", weighted, residual))
+    return change[POSE:OWN]
 
 
 def _residuals(

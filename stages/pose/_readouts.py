@@ -41,6 +41,8 @@ STABILIZED, IMPROVED = 0.08, 0.008
 """Shares of the squared residuals that first offsets must explain, and a change of them. Measured
 with a stabilizer: 0.12 to 0.76 on rendered films. Without one: up to 0.05 on 32 rendered films,
 most with a rolling shutter. Seven real clips have up to 0.05, and one from a phone 0.09."""
+CLEARLY = 0.25
+"""The first share while the duration of the readout still changes."""
 SETTLED_PX = 0.1
 """Change of an offset below which it stays: its image would be resampled again."""
 
@@ -120,14 +122,14 @@ class Readouts:
             step = step_of(duration=rolls, shifted=shifted)
             significant = step_of(duration=False).remaining - step.remaining >= IMPROVED
             return (significant and self._shift(keyframes, step)) or rolls
-        # A shutter explains with one unknown much of what offsets would.
-        if rolls and self._shutter.improve(shot, fit.step):
-            return True
         free, fixed = (fit.step(duration=rolls, shifted=some).remaining for some in (shifted, ()))
-        if self._may_shift and free < (1 - STABILIZED) * fixed:
-            # The next step finds them, from a model whose focal length no longer hides them.
-            self._offsets[int(keyframes.index[ids[-1] - 1])] = NO_OFFSET
-        return self.is_stabilized(keyframes, ids[-1] - 1)
+        explained = 1 - free / fixed if self._may_shift else 0.0
+        rolls = rolls and self._shutter.improve(shot, fit.step)
+        if explained < (CLEARLY if rolls else STABILIZED):
+            return rolls
+        # The next step finds them, from a model whose focal length no longer hides them.
+        self._offsets[int(keyframes.index[ids[-1] - 1])] = NO_OFFSET
+        return True
 
     def follow(self, place: PlaceModel, keyframes: Keyframes, row: int) -> bool:
         """Estimate the offsets around a new keyframe; return whether any has changed."""

@@ -45,7 +45,12 @@ from stages.pose._failure_reasons import (
 )
 from stages.pose._features import Features
 from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
-from stages.pose._focal_length import focal_warning, is_far_too_long, unusual_lens_warning
+from stages.pose._focal_length import (
+    focal_warning,
+    is_far_too_long,
+    unusual_lens_warning,
+    wide_lens_warning,
+)
 from stages.pose._focal_prior import prior_warning
 from stages.pose._front_end import FrontEnd
 from stages.pose._growing_models import GrowingModels
@@ -273,7 +278,7 @@ class StructureFromMotion(ColmapStage[C]):
 
     def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
         """Return the warning about a focal length that the images leave open; else nothing."""
-        return focal_warning(model)
+        return focal_warning(model) or wide_lens_warning(model)
 
     def _warn_of_prior(self, model: pycolmap.Reconstruction, keyframes: Keyframes) -> None:
         """Report a field of view that a finished model contradicts; `adjust` tests intrinsics."""

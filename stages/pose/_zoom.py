@@ -20,6 +20,7 @@ from stages.pose._features import Features
 from stages.pose._mapping import FOCAL_RATIOS, POSE_ERROR_PX
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence, has_parallax
+from stages.pose._readout_fit import offset_among
 from stages.pose._turns import turns_on_the_spot
 
 pycolmap = later("pycolmap")
@@ -56,7 +57,13 @@ def may_zoom(keyframes: Keyframes) -> bool:
 
 
 def camera_after(
-    model: pycolmap.Reconstruction, features: list[Features], pair: Pair, row: int, *, likely: bool
+    model: pycolmap.Reconstruction,
+    features: list[Features],
+    pair: Pair,
+    row: int,
+    *,
+    likely: bool,
+    stabilized: bool = False,
 ) -> pycolmap.Camera | None:
     """Return the camera of a keyframe whose focal length differs from that of another; else None.
 
@@ -66,6 +73,7 @@ def camera_after(
         pair: Matches of the two.
         row: The keyframe.
         likely: Whether a zoom is going on, so that a small or uncertain change counts as well.
+        stabilized: Whether the camera has a stabilizer, whose offset in the keyframe is unknown.
     """
     there, here = pair.inliers.T if row == pair.j else pair.inliers.T[::-1]
     other = pair.i + pair.j - row
@@ -78,6 +86,9 @@ def camera_after(
     start = beside.cam_from_world()
     xy = features[row].xy[here[known]].astype(np.float64)
     camera = copy(beside.camera)
+    if stabilized:
+        # Otherwise another focal length explains a part of the offset.
+        xy -= offset_among(camera, _located(start, xy, xyz, camera, free=False)[0] * xyz, xy)
     pose, free_px = _located(start, xy, xyz, camera, free=True)
     share = camera.focal_length / max(camera.width, camera.height)
     if not FOCAL_RATIOS[0] <= share <= FOCAL_RATIOS[1]:
