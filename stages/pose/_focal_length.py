@@ -78,9 +78,9 @@ LONGEST_FOCAL = 1.8
 """Such a share from which a model without evidence is probably wrong. Measured before a mirror: 2.5
 in a wrong one; on a slider, 1.35 in one that later images corrected."""
 WIDE_FOCAL, WIDE_IMAGES = 0.65, 8
-"""Such a share, 75 degrees of view, below which a tremor may have been stabilized; and the number of
-images from which that is reported. Measured on seven rendered walks: 0.46 to 0.65 instead of 0.75
-or 0.8, in two of them with residuals like noise."""
+"""Such a share, 75 degrees of view, below which a tremor may have been stabilized; and the number
+of images from which that is reported. Measured on seven rendered walks: 0.46 to 0.65 instead of
+0.75 or 0.8, in two of them with residuals like noise."""
 USUAL_DEG = (20.0, 125.0)
 """Range of fields of view that an estimate is believed in. Measured on real footage with a zoom
 that was taken for a motion: 7 to 12 degrees, and residuals like noise."""
