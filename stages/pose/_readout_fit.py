@@ -117,7 +117,7 @@ class ReadoutFit:
 
 
 def offset_among(camera: pycolmap.Camera, xyz: Array, xy: Array) -> Array:
-    """Return the offset [2] px of an image among known points; its pose and focal length are free.
+    """Return the offset [2] px of an image among known points, with its pose left free.
 
     Args:
         camera: That of the image.
@@ -128,15 +128,15 @@ def offset_among(camera: pycolmap.Camera, xyz: Array, xy: Array) -> Array:
     seen = np.isfinite(residual).all(axis=1)
     if seen.sum() < OWN:
         return np.zeros(2)
-    residual, values = residual[seen], _derivatives(xyz[seen])[..., : OWN + 1]
-    diagonal, change = np.full(OWN + 1, 1e-6), np.zeros(OWN + 1)
-    diagonal[POSE:OWN] = (USUAL_OFFSET * max(camera.width, camera.height)) ** -2
+    residual, values = residual[seen], _derivatives(xyz[seen])[..., :OWN]
+    diagonal, change = np.full(OWN, 1e-6), np.zeros(OWN)
+    diagonal[POSE:] = (USUAL_OFFSET * max(camera.width, camera.height)) ** -2
     for _ in range(REWEIGHTINGS):
         square = np.sum((residual - values @ change) ** 2, axis=1)
         weighted = values / (square + MEDIANS**2 * np.median(square) + 1e-9)[:, None, None]
         hessian = np.einsum("nij,nik->jk", weighted, values) + np.diag(diagonal)
         change = np.linalg.solve(hessian, np.einsum("nij,ni->j", weighted, residual))
-    return change[POSE:OWN]
+    return change[POSE:]
 
 
 def _residuals(

@@ -67,12 +67,12 @@ def test_keypoints_and_images_are_moved_back_by_the_offset() -> None:
     assert np.argwhere(Resampling(None).through(readout).image(image)).tolist() == [[22, 27]]
 
 
-def test_an_offset_is_found_among_known_points_despite_a_zoom_and_wrong_matches() -> None:
+def test_an_offset_is_found_among_known_points_despite_wrong_matches() -> None:
     rng, size = np.random.default_rng(0), np.array([640, 360])
     camera = pycolmap.Camera(model="SIMPLE_PINHOLE", width=640, height=360, params=[480, 320, 180])
     centered = rng.uniform(-size / 2, size / 2, (150, 2))
     xyz = np.insert(centered / 480, 2, 1, axis=1) * rng.uniform(2, 5, (150, 1))
-    xy = 1.05 * centered + size / 2 + (6, -4) + rng.normal(0, 0.05, (150, 2))
+    xy = centered + size / 2 + (6, -4) + rng.normal(0, 0.05, (150, 2))
     xy[:15] += 30
     xyz[-1] *= -1
     assert offset_among(camera, xyz, xy) == pytest.approx((6, -4), abs=0.5)
