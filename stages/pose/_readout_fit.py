@@ -22,7 +22,7 @@ __all__ = ["ReadoutFit", "ReadoutStep", "offset_among"]
 
 POSE, OWN = 6, 8
 """Numbers of the unknowns of a pose, and of an image: its pose and its offset."""
-FOCAL, DISTORTION, DURATION = SHARED = range(-3, 0)
+*CENTER, FOCAL, DISTORTION, DURATION = SHARED = range(-5, 0)
 """Columns of the unknowns of all images."""
 REWEIGHTINGS = 4
 """Number of fits of a single image."""
@@ -87,7 +87,12 @@ class ReadoutFit:
         self._squares = max(target @ target, 1e-12)
 
     def step(
-        self, *, duration: bool, shifted: Collection[int] = (), focal: bool = True
+        self,
+        *,
+        duration: bool,
+        shifted: Collection[int] = (),
+        focal: bool = True,
+        center: bool = False,
     ) -> ReadoutStep:
         """Return the best step.
 
@@ -95,9 +100,10 @@ class ReadoutFit:
             duration: Whether the duration may change.
             shifted: Ids of the images whose offsets may change.
             focal: Whether the focal length may change.
+            center: Whether the principal point may change, which is an offset of all images.
         """
         free = np.arange(len(self._gradient)) % OWN < POSE
-        free[FOCAL], free[DURATION] = focal, duration
+        free[CENTER], free[FOCAL], free[DURATION] = center, focal, duration
         # The small diagonal fixes the gauge.
         diagonal, gradient = np.full(len(free), 1e-6), self._gradient.copy()
         columns: dict[int, slice] = {}
@@ -153,16 +159,17 @@ def _residuals(
 
 
 def _derivatives(xyz: Array) -> Array:
-    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 10].
+    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 12].
 
-    The unknowns are rotation, translation, offset, focal length and distortion, scaled to pixels.
+    The unknowns are rotation, translation, offset, principal point, focal length and distortion,
+    all scaled to pixels.
     """
     x, y = (xyz[:, :2] / xyz[:, 2:]).T
     near, zero, one = np.median(xyz[:, 2]) / xyz[:, 2], np.zeros_like(x), np.ones_like(x)
     turn = np.array([[-x * y, 1 + x * x, -y], [-1 - y * y, x * y, x]])
     shift = np.array([[near, zero, -x * near], [zero, near, -y * near]])
-    radial = np.array([[x], [y]])
-    blocks = [turn, shift, np.array([[one, zero], [zero, one]]), radial, (x * x + y * y) * radial]
+    offset, radial = np.array([[one, zero], [zero, one]]), np.array([[x], [y]])
+    blocks = [turn, shift, offset, offset, radial, (x * x + y * y) * radial]
     return np.concatenate(blocks, axis=1).transpose(2, 0, 1)
 
 

@@ -37,10 +37,10 @@ FEWEST, MOST = 4, 24
 """Numbers of images from which the readouts are examined, and of the newest ones that are used."""
 SHIFTED, AROUND = 6, 10
 """Number of images whose offsets are estimated with a new one, and of those that are used."""
-STABILIZED, IMPROVED = 0.08, 0.008
+STABILIZED, IMPROVED = 0.06, 0.008
 """Shares of the squared residuals that first offsets must explain, and a change of them. Measured
-with a stabilizer: 0.12 to 0.76 on rendered films. Without one: up to 0.05 on 32 rendered films,
-most with a rolling shutter. Seven real clips have up to 0.05, and one from a phone 0.09."""
+with a stabilizer: 0.12 to 0.76 on rendered films. Without one: up to 0.03 with a rolling shutter,
+and 0.04 on red kitchen. Two hand-held clips of unknown cameras have 0.05 and 0.08."""
 CLEARLY = 0.25
 """The first share while the duration of the readout still changes."""
 SETTLED_PX = 0.1
@@ -122,7 +122,8 @@ class Readouts:
             step = step_of(duration=rolls, shifted=shifted)
             significant = step_of(duration=False).remaining - step.remaining >= IMPROVED
             return (significant and self._shift(keyframes, step)) or rolls
-        free, fixed = (fit.step(duration=rolls, shifted=some).remaining for some in (shifted, ()))
+        step_of = partial(fit.step, duration=rolls, center=True)
+        free, fixed = step_of(shifted=shifted).remaining, step_of().remaining
         explained = 1 - free / fixed if self._may_shift else 0.0
         rolls = rolls and self._shutter.improve(shot, fit.step)
         if explained < (CLEARLY if rolls else STABILIZED):

@@ -173,6 +173,7 @@ def test_a_focal_length_that_only_a_slight_tremor_determines_is_reported(
     by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_focal_length, "GOOD_EVIDENCE", np.inf)
+    monkeypatch.setattr(_focal_length, "WIDE_FOCAL", 0)
     monkeypatch.setattr(_right_angles, "MOST_DEVIATION", 0)
     (warning,) = reported(pose(until(by_hand, 13), odometry, growth=1)[1])
     assert "several percent off" in warning.text
