@@ -12,6 +12,7 @@ of 32 CPU ms, and 324 instead of 272 verified matches with the next keyframe.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
 import cv2
 import numpy as np
@@ -20,7 +21,7 @@ from pipeline.contract import Array
 from stages._kernels.simd import LANES, bilinear, full, kernel, load, ramp, smallest, store, where
 from stages.pose._features import CONTRAST, EDGE_RATIO, SMALLEST_SIDE, Features, root_normalized
 
-__all__ = ["compile_kernels", "fast_sift"]
+__all__ = ["compile_kernels", "fast_sift", "finest_sift"]
 
 LAYERS = 3
 """Scales per octave."""
@@ -51,12 +52,28 @@ def fast_sift(gray: Array, *, most: int, doubled: bool = False) -> Features:
 
     With `doubled`, the first octave has twice the size of the image, as in `_features.extract`.
     """
-    octaves = list(_octaves(gray.astype(np.float32), doubled=doubled))
+    octaves = _octaves(gray.astype(np.float32), doubled=doubled)
+    return _strongest(list(octaves), -1 if doubled else 0, most)
+
+
+def finest_sift(gray: Array, *, most: int) -> Features:
+    """Extract the same from the doubled octave alone: those that `fast_sift` lacks without it."""
+    octaves = _octaves(gray.astype(np.float32), doubled=True)
+    return _strongest(list(islice(octaves, 1)), -1, most)
+
+
+def compile_kernels() -> None:
+    """Compile the kernels on noise."""
+    fast_sift(np.random.default_rng(0).integers(0, 256, (48, 48), np.uint8), most=4)
+
+
+def _strongest(octaves: list[Array], first: int, most: int) -> Features:
+    """Return the features of some octaves, whose pixels begin with a size of 2 ** `first`."""
     found = [_keypoints(layers, 255 * CONTRAST / LAYERS, EDGE_RATIO) for layers in octaves]
     if not any(map(len, found)):
         return Features.none()
     weakest = np.sort(np.concatenate(found)[:, RESPONSE])[-most:][0]
-    parts, first = [], -1 if doubled else 0
+    parts = []
     for octave, (layers, some) in enumerate(zip(octaves, found, strict=True), first):
         some = some[some[:, RESPONSE] >= weakest]
         rows, angles = _orientations(layers, some)
@@ -69,11 +86,6 @@ def fast_sift(gray: Array, *, most: int, doubled: bool = False) -> Features:
     limit = LARGEST_BIN * np.linalg.norm(histograms, axis=1, keepdims=True)
     descriptors = root_normalized(np.minimum(histograms, limit))
     return Features(xy=xy[order].astype(np.float32), descriptors=descriptors)
-
-
-def compile_kernels() -> None:
-    """Compile the kernels on noise."""
-    fast_sift(np.random.default_rng(0).integers(0, 256, (48, 48), np.uint8), most=4)
 
 
 def _octaves(image: Array, *, doubled: bool) -> Iterator[Array]:

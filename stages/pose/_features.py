@@ -7,7 +7,7 @@ number of features.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Self
 
@@ -52,6 +52,15 @@ class Features:
     def words(self) -> Array:
         """Its `visual_words`, int32 [M]."""
         return visual_words(self.descriptors)
+
+    def first(self, count: int) -> Self:
+        """Return at most so many of these features."""
+        return replace(self, xy=self.xy[:count], descriptors=self.descriptors[:count])
+
+    def followed_by(self, other: Features) -> Features:
+        """Return these features, and then some others of the same image."""
+        descriptors = np.concatenate([self.descriptors, other.descriptors])
+        return Features(xy=np.concatenate([self.xy, other.xy]), descriptors=descriptors)
 
     @classmethod
     def none(cls) -> Self:

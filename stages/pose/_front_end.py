@@ -14,7 +14,7 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
-from stages.pose._fast_sift import fast_sift
+from stages.pose._fast_sift import fast_sift, finest_sift
 from stages.pose._features import Features, extract, match
 from stages.pose._masking import at_rest
 from stages.pose._threads import in_threads
@@ -40,6 +40,8 @@ MOST_FEATURES = 90_000
 """Number of features of all keyframes together up to which there are more, to bound the time."""
 MOST_MASKED = 0.75
 """Masked share of an image up to which more features are extracted to make up for it."""
+NEARLY_ENOUGH = 0.8
+"""Share of the wanted features from which the finest octave is not worth its time."""
 LARGE_PX = 480
 """Longer side from which the images of a growing place are not doubled for SIFT. Their features are
 then twice as large, and so are the patches that refine them."""
@@ -86,6 +88,8 @@ class SiftFrontEnd:
     more than elsewhere."""
     fast: bool = False
     """Whether features are those of `_fast_sift.py`, as for a growing place."""
+    finest: bool = False
+    """Whether those of its finest octave follow where a large image has too few others."""
     detects: ClassVar[bool] = True
     sure: ClassVar[int] = 2
 
@@ -111,16 +115,16 @@ class SiftFrontEnd:
             gray = cv2.cvtColor(keyframes.images[i], cv2.COLOR_RGB2GRAY)
             if not self.fast:
                 return extract(gray, most=enough)
-            return fast_sift(gray, most=enough, doubled=not is_large(keyframes))
+            some = fast_sift(gray, most=enough, doubled=not is_large(keyframes))
+            if self.finest and is_large(keyframes) and len(some) < NEARLY_ENOUGH * enough:
+                return some.followed_by(finest_sift(gray, most=enough - len(some)))
+            return some
 
         features = []
         for i, some in enumerate(in_threads(features_of, range(len(keyframes.images)))):
             features.append(some)
             found(i)
-        return [
-            replace(some, xy=some.xy[:most], descriptors=some.descriptors[:most])
-            for some in drop_invalid(keyframes, features)
-        ]
+        return [some.first(most) for some in drop_invalid(keyframes, features)]
 
     def match(
         self, keyframes: Keyframes, features: list[Features], pairs: list[tuple[int, int]]

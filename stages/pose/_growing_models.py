@@ -98,6 +98,7 @@ class GrowingModels(PlaceMapper):
         exact: bool,
         seed: int,
         front_end: FrontEnd | None = None,
+        adaptive: bool = False,
         lens: LensPrior = ANY_LENS,
         readouts: Readouts | None = None,
     ) -> None:
@@ -111,6 +112,7 @@ class GrowingModels(PlaceMapper):
             exact: Whether all states are to be exact, not only those that are `refined`.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
+            adaptive: Whether keyframes that share little get more of these.
             lens: What is known about the lens.
             readouts: What they are examined for; None: nothing.
         """
@@ -118,7 +120,7 @@ class GrowingModels(PlaceMapper):
             exact=exact, seed=seed, front_end=front_end, lens=lens, readouts=readouts or Readouts()
         )
         self._most, self._overlap, self._angle_deg = features, overlap, angle_deg
-        self._refines_given = refine_intrinsics
+        self._refines_given, self._adaptive = refine_intrinsics, adaptive
         self.index: Array = np.zeros(0, np.int64)
         """Source index of each keyframe."""
         self._attempts, self._tried_join_at = Attempts(), 0
@@ -181,7 +183,13 @@ class GrowingModels(PlaceMapper):
         elif len(new):
             front_end = self._front_end or SiftFrontEnd(fast=True)
             self.pairs += match_new(
-                front_end, keyframes, self._recorded, new, most=self._most, overlap=self._overlap
+                front_end,
+                keyframes,
+                self._recorded,
+                new,
+                most=self._most,
+                overlap=self._overlap,
+                adaptive=self._adaptive,
             )
         self._correct_features(keyframes)
         for row in new.tolist():

@@ -150,6 +150,7 @@ def first_model(
         init_min_num_inliers=INITIAL_INLIERS,
         registered=lambda: None,
         refine_distortion=False,
+        from_guess=True,
     )
     models = mapped(refine_intrinsics=refine_intrinsics)
     if models and refine_intrinsics and has_diverged(start, models[0]):

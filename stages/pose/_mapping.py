@@ -133,11 +133,14 @@ def map_incrementally(
     init_min_num_inliers: int,
     registered: Callable[[], None],
     refine_distortion: bool = True,
+    from_guess: bool = False,
     keep_prior: bool = True,
 ) -> list[pycolmap.Reconstruction]:
     """Run the incremental mapper and return its models, the largest first.
 
     With `keep_prior`, a prior focal length stays: whether the camera turns is not known yet.
+    With `from_guess`, the initial pair uses a focal length that is no prior as well. COLMAP would
+    estimate one from those two images, which do not determine it if the camera moves straight.
     """
     options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
     cameras = database.read_all_cameras()
@@ -145,8 +148,9 @@ def map_incrementally(
     options.ba_refine_extra_params &= refine_distortion
     options.mapper.init_min_tri_angle = init_min_tri_angle_deg
     options.mapper.init_min_num_inliers = init_min_num_inliers
+    unknown = [one for one in cameras if not one.has_prior_focal_length]
     # COLMAP finds no initial pair for a fisheye without a prior.
-    guessed = [one for one in cameras if is_fisheye(one) and not one.has_prior_focal_length]
+    guessed = [one for one in unknown if from_guess or is_fisheye(one)]
     for camera in guessed:
         camera.has_prior_focal_length = True
         database.update_camera(camera)
@@ -155,6 +159,9 @@ def map_incrementally(
     stages = pycolmap.IncrementalPipelineCallback
     pipeline_run.add_callback(stages.NEXT_IMAGE_REG_CALLBACK, registered)
     pipeline_run.run()
+    for camera in guessed:
+        camera.has_prior_focal_length = False
+        database.update_camera(camera)
     found = _largest_first(models)
     for model, camera in product(found, guessed):
         if model.exists_camera(camera.camera_id):

@@ -12,7 +12,7 @@ import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from stages.pose._features import Features, match
-from stages.pose._front_end import FrontEnd, PairMatches, strongest
+from stages.pose._front_end import FrontEnd, PairMatches, SiftFrontEnd, strongest
 from stages.pose._places import select
 from stages.pose._retrieval import most_similar
 
@@ -47,6 +47,14 @@ CONFIDENCE, QUICK_CONFIDENCE = 0.9999, 0.99
 second, USAC finds as many inliers in 0.7 of the time."""
 TRIALS = 1500
 """Ample for 50 % inliers; pairs that need more cost the most and contribute little."""
+FEW_SHARED, WANTED_SHARED = 190, 330
+"""Number of matches with the keyframe before below which a new one gets more features, and the
+number that these are to give. Measured medians: rooms and hand-held clips 280 to 360, KITTI 70 to
+180, rendered drives 60 to 190."""
+MOST_ADAPTED, FADING = 2000, 0.85
+"""Largest number of features that it gets, and the share that the next one has at least: a point
+needs three keyframes to give a pose."""
+WITH_FINEST = SiftFrontEnd(fast=True, finest=True)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -100,15 +108,34 @@ def match_new(
     *,
     most: int,
     overlap: int,
+    adaptive: bool = False,
 ) -> list[Pair]:
-    """Set the `features` of `new` rows, `most` each; return their pairs with earlier keyframes."""
+    """Set the `features` of `new` rows, `most` each; return their pairs with earlier keyframes.
+
+    If `adaptive`, one that shares little with the keyframe before it gets more features of fast
+    SIFT. A camera on a vehicle sees most things small at first, and in only a few keyframes.
+    """
     chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
     found = front_end.describe(chosen, most, lambda _: None)
     for row, some in zip(new.tolist(), found, strict=True):
         features[row] = some
+        follows = row > 0 and keyframes.shot[row - 1] == keyframes.shot[row]
+        if adaptive and follows and (more := _more_features(features[row - 1], some, most)):
+            # Earlier ones have matches already, except for the very first.
+            first = 0 if row == 1 else row
+            again = select(keyframes, np.isin(np.arange(len(keyframes.index)), (first, row)))
+            features[first : row + 1] = WITH_FINEST.describe(again, more, lambda _: None)
     pairs = pairs_with_earlier(features, new.tolist(), overlap=overlap)
     _, matched = front_end.match(keyframes, features, pairs)
     return verify(matched, features, tick=lambda: None, quick=True)
+
+
+def _more_features(before: Features, own: Features, most: int) -> int:
+    """Return how many features a keyframe needs instead of `most`; 0 if those are enough."""
+    shared = len(match(before.first(most), own))
+    needed = most * WANTED_SHARED / max(shared, 1) if shared < FEW_SHARED else 0
+    count = min(max(needed, FADING * len(before)), MOST_ADAPTED)
+    return round(count) if count > most else 0
 
 
 def pairs_with_earlier(

@@ -104,11 +104,11 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 26
+    version = 27
     grows: ClassVar[bool] = True
 
-    def tracking(self) -> tuple[FrontEnd | None, int]:
-        """Return the front end for new keyframes (None: fast SIFT), and the features of each."""
+    def tracking(self) -> tuple[FrontEnd | None, int, bool]:
+        """Return `front_end`, `features` and `adaptive` of the `GrowingModels`."""
         raise NotImplementedError
 
     def open(self, context: Context) -> None:
@@ -127,10 +127,11 @@ class Odometry(StructureFromMotion[C]):
         if self.config.growth < EXACT:
             # It takes 0.4 s, which would delay the first loop.
             import_module("gtsam.gtsam")
-        front_end, features = self.tracking()
+        front_end, features, adaptive = self.tracking()
         self._models = GrowingModels(
             front_end=front_end,
             features=features,
+            adaptive=adaptive,
             overlap=self.config.overlap,
             angle_deg=self.config.init_angle_deg,
             refine_intrinsics=self.config.refine_intrinsics,

@@ -26,6 +26,6 @@ class Config(OdometryOptions, learned.Config):
 class Model(Odometry[Config], learned.Model):
     """Incremental structure from motion on learned features."""
 
-    def tracking(self) -> tuple[FrontEnd, int]:
+    def tracking(self) -> tuple[FrontEnd, int, bool]:
         """Return the front end of the chosen networks, and the number of their keypoints."""
-        return self.front_end, self.config.keypoints
+        return self.front_end, self.config.keypoints, False

@@ -33,7 +33,7 @@ class Model(Odometry[Config], colmap.Model):
         super().compile_kernels()
         compile_kernels()
 
-    def tracking(self) -> tuple[None, int]:
+    def tracking(self) -> tuple[None, int, bool]:
         """Return fast SIFT, with fewer features if every state is passed on."""
         unset = FEATURES if self.config.growth < EXACT else MORE_FEATURES
-        return None, self.config.features or unset
+        return None, self.config.features or unset, self.config.features is None
