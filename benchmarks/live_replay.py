@@ -15,9 +15,7 @@ from __future__ import annotations
 import argparse
 import os
 import time
-from collections.abc import Iterator
 from functools import cache
-from typing import Any
 
 from pipeline.native_threads import SETTINGS
 
@@ -27,47 +25,21 @@ os.environ |= {**SETTINGS, **os.environ}
 import numpy as np
 
 from benchmarks.live import LAST_S
-from benchmarks.live_films import VARIED, Filmed, filmed
+from benchmarks.live_films import VARIED, filmed
 from benchmarks.live_score import GRACE_S, surface_delays
-from pipeline.config import load
-from pipeline.contract import Array, Context, DepthMaps, Source, Views
-from pipeline.contract.stage import find
+from pipeline.contract import Array, DepthMaps, Views
 from pipeline.worker.allocator import keep_freed
 from stages._geometry.transforms import align_cameras
 from stages.depth._consistency import count_agreement
 from stages.depth._growing_depth import BESIDE
 from stages.depth._rig import Rig
+from tests.support.replay import growing_keyframes, live_stages
 from tests.support.scenes import Similarity, cloud_score
 from tests.support.scenes.live import FILMS
 
 DELAY_S = 1.0
-STEPS = ("decode", "sample", "flow", "overlay", "segment", "keyframe", "pose", "depth", "fuse")
 SAME = 0.03
 """Relative difference of depth up to which two keyframes show the same point."""
-
-
-def opened(film: Filmed, words: list[str]) -> dict[str, Any]:
-    """Return the stages of preset live up to the surface, by step."""
-    stages = {}
-    for one in load(preset="live", overrides=words, uri=str(film.path)).choices:
-        if one.step in STEPS:
-            stages[one.step] = find(one.step, one.model)(one.options)
-            stages[one.step].open(Context(threads=1, grows=True))
-    return stages
-
-
-def states(film: Filmed, stages: dict[str, Any]) -> Iterator[tuple[float, Views]]:
-    """Yield each state of the poses, with the time of the last frame of its clip, s."""
-    uri = str(film.path)
-    reader = stages["decode"].process(Source(uri=uri, shown=uri, name=film.name))
-    for frames in stages["sample"].process(reader):
-        motion = stages["flow"].process(frames)
-        overlay = stages["overlay"].process(frames, motion)
-        masks = stages["segment"].process(frames, motion, overlay)
-        keyframes = stages["keyframe"].process(frames, motion, masks, overlay)
-        if keyframes is not None and (views := stages["pose"].process(keyframes)) is not None:
-            yield float(frames.pts_ns[-1]) / 1e9, views
-    reader.close()
 
 
 def shared(views: Views, depth: Array) -> Array:
@@ -84,9 +56,11 @@ def shared(views: Views, depth: Array) -> Array:
 def measure(name: str, kind: str, words: list[str]) -> list[float]:
     """Return the cells of a film's row."""
     film, scene = filmed(name), FILMS[VARIED.get(name, name)](640)
-    stages, true = opened(film, words), cache(lambda frame: scene.depth(frame))
+    stages, true = live_stages(film.path, words), cache(lambda frame: scene.depth(frame))
     clouds, cpu_s, count = list[tuple[float, Array]](), 0.0, 0
-    for at_s, views in states(film, stages):
+    for at_s, keyframes in growing_keyframes(film.path, stages):
+        if (views := stages["pose"].process(keyframes)) is None:
+            continue
         scale, R, t = align_cameras(views.T_world_camera, film.T_world_camera[views.index])
         if kind == "estimated":
             start_s = time.process_time()

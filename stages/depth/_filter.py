@@ -68,17 +68,23 @@ def unmasked(near: Map, masks: npt.NDArray[np.bool_] | None) -> Map:
 
 
 def depth_maps(
-    near: Map, masks: npt.NDArray[np.bool_] | None, size: tuple[int, int]
+    near: Map,
+    masks: npt.NDArray[np.bool_] | None,
+    size: tuple[int, int],
+    ground: list[Map] | None = None,
 ) -> npt.NDArray[np.float32]:
     """Convert inverse depths [K, h, w] (0 unknown) to depth [K, H, W] of `size` (NaN unknown).
 
-    Small patches are dropped, as are pixels in `masks` [K, H, W].
+    Small patches are dropped, as are pixels in `masks` [K, H, W]. Unknown pixels are taken from
+    the `ground` of each view, [h, w], whose slope would divide it into such patches.
     """
     rows, columns = near.shape[1:]
     depth = np.full((len(near), *size), np.nan, np.float32)
     ratio = np.array([columns / size[1], rows / size[0]])
     for i, kept in enumerate(near):
         kept = drop_speckles(kept, round(SPECKLE_SHARE * kept.size), SPECKLE_STEP)
+        if ground is not None:
+            kept = np.where(kept > 0, kept, ground[i])
         if size != kept.shape:
             large = np.empty(size, np.float32)
             enlarge(kept, ratio, SURFACE_STEP, large)

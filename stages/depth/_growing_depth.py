@@ -30,6 +30,7 @@ QUICK = Effort(
     confirmed=1,
     tolerance=1.5,
     rim_px=1,
+    ground=True,
 )
 """Measured on six films at 640x360: larger images with fewer planes give F-scores of the cloud at
 5 cm that are .006 higher than 240 px with steps of 1.4 px, in a tenth more time. With this

@@ -21,6 +21,7 @@ from stages.depth._consensus import consensus
 from stages.depth._contrast import gray_with_contrast
 from stages.depth._edges import follow_colors, near_rims
 from stages.depth._filter import agreement, depth_maps, neighbors_or_reason, unmasked
+from stages.depth._ground import ground
 from stages.depth._planar import smooth_planes
 from stages.depth._refine import SUPPORT, expected_error, refine, trust
 from stages.depth._rig import Rig
@@ -97,6 +98,8 @@ class Effort:
     """Factor on the option `consistency`, for maps that are compared with rough ones."""
     rim_px: int = 2
     """Width of the rim that is dropped from a surface in front of another."""
+    ground: bool = False
+    """Whether the ground before a camera that moves ahead gets a sweep of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,8 +199,9 @@ class PhotometricDepth:
             seen = unmasked(second, views.masks)
             near = np.stack(list(pool.map(lambda i: matcher.agreed(i, second[i], seen), rows)))
             kept = np.stack(list(self._confirmed(pool, matcher, rows, near, witnesses)))
+            below = list(pool.map(matcher.ground, rows, kept)) if self._effort.ground else None
         masks = None if views.masks is None else views.masks[list(rows)]
-        depth = depth_maps(kept, masks, views.images.shape[1:3])
+        depth = depth_maps(kept, masks, views.images.shape[1:3], below)
         self._measure("depth_known_share", np.count_nonzero(np.isfinite(depth)) / depth.size)
         self._measure(
             "depth_confirmed_share", np.count_nonzero(kept) / max(np.count_nonzero(near), 1)
@@ -314,6 +318,10 @@ class _Matcher:
     def agreed(self, i: int, near: Map, others: Map) -> Map:
         """Return the depth of view i on which most of its neighbors agree."""
         return consensus(self.rig, i, self.neighbors[i], near, others, self.scale)
+
+    def ground(self, i: int, near: Map) -> Map:
+        """Return the ground of view i if its inverse depths lack that; 0 elsewhere."""
+        return ground(self.rig, i, near, self._gray, self.scale)
 
     def evidence(self, i: int, near: Map) -> Map:
         """Return the evidence of the images for the inverse depths of view i."""

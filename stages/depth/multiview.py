@@ -14,17 +14,23 @@ from dataclasses import replace
 from typing import ClassVar
 
 import cv2
+import numpy as np
 
 from pipeline.contract import Context, DepthMaps, Stage, Views
+from stages._geometry.advance import advance
 from stages._kernels.textured_plane import textured_plane
 from stages.depth._growing_depth import QUICK, GrowingDepth
 from stages.depth._photometric_depth import Effort, PhotometricDepth, PhotometricOptions
+from stages.depth._rig import Rig
 
 __all__ = ["Config", "Model"]
 
 QUICK_NEIGHBORS = 6
 """Maximum number of views to compare each view with while the place grows. Measured on three films:
 1 to 2 % more of the pixels are known than with 4."""
+FAST = 0.15
+"""`advance` among the sparse points from which only adjacent views have much in common. Measured on
+two drives: `QUICK` keeps a third to a half more of the houses."""
 
 
 class Config(PhotometricOptions):
@@ -34,7 +40,7 @@ class Config(PhotometricOptions):
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 12
+    version: ClassVar[int] = 13
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -61,7 +67,15 @@ class Model(Stage[Config]):
         """
         if views.incremental:
             return DepthMaps(depth=self._growing.update(views, late=self.context.late))
-        return DepthMaps(depth=self._estimator(self.config, Effort()).depth(views))
+        return DepthMaps(depth=self._estimator(self.config, self._effort(views)).depth(views))
+
+    def _effort(self, views: Views) -> Effort:
+        """Return that of a finished place; one that has grown is to keep what it showed."""
+        if not self.context.grows:
+            return Effort()
+        rig = Rig.of(views)
+        depths = np.concatenate([rig.depths(i) for i in range(len(rig.K))])
+        return QUICK if advance(views.T_world_camera, depths) > FAST else Effort(ground=True)
 
     def _estimator(self, options: PhotometricOptions, effort: Effort) -> PhotometricDepth:
         return PhotometricDepth(

@@ -13,6 +13,7 @@ from pydantic import Field
 
 from pipeline.contract import Context, DepthMaps, Options, Points, Resources, Stage, Views
 from pipeline.errors import PartNotMade
+from stages._geometry.advance import advance
 from stages._kernels.textured_plane import textured_plane
 from stages.fuse._grid import Grid
 from stages.fuse._volume import BLOCK_BYTES, Volume
@@ -33,6 +34,11 @@ GROWING_NEAR = 2.0
 MIN_VIEWS, GROWING_MIN_VIEWS = 3.0, 1.0
 """Number of views that must have seen a surface. That of a growing place need not wait for a second
 depth map: each is already confirmed by the views beside it."""
+FAST = 0.3
+"""`advance` of a grown place from which what is near is in a single depth map. Measured: a walk
+through rooms 0.16, drives at 5 and 12 m/s 0.47 and 0.84."""
+FAST_COARSER = 1.5
+"""Factor on the voxels of such a place, which are otherwise sized for the road before the camera."""
 
 
 class Config(Options):
@@ -56,7 +62,7 @@ class Config(Options):
         ge=1,
         le=100,
         description="leave out surface seen in fewer views; unset: "
-        f"{MIN_VIEWS:g}, or {GROWING_MIN_VIEWS:g} while a place grows",
+        f"{MIN_VIEWS:g}, or {GROWING_MIN_VIEWS:g} while a place grows, and after a fast drive",
     )
     min_component: int = Field(
         200, ge=0, description="leave out pieces of the mesh with fewer triangles"
@@ -66,7 +72,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Hashed blocks of voxels on the CPU."""
 
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 4
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -110,15 +116,17 @@ class Model(Stage[Config]):
         near = min(farthest, GROWING_NEAR * median) if views.incremental else farthest
         typical = float(np.sqrt(np.mean(np.square(known[known <= near], dtype=np.float64))))
         coarser = GROWING if views.incremental else 1.0
+        fast = self.context.grows and advance(views.T_world_camera, known) > FAST
+        coarser *= FAST_COARSER if fast else 1.0
         voxel = self.config.voxel or coarser * self.config.pixels * typical / focal
         grid = self._grown if views.incremental else None
         if grid is None or not self._update(grid, views, depth, farthest):
             # A growing place sees surfaces from afar first; closer views are to correct them.
-            reliable = median if views.incremental else np.inf
+            reliable = median if views.incremental or fast else np.inf
             grid = self._integrate(views, depth, voxel, farthest, reliable)
         self._grown = grid if views.growing else None
         count = len(views.images)
-        unset = GROWING_MIN_VIEWS if views.incremental else MIN_VIEWS
+        unset = GROWING_MIN_VIEWS if views.incremental or fast else MIN_VIEWS
         least = min(self.config.min_views or unset, float(count))
         points = self._points(grid, least)
         self.progress(count + 1, count + 1)

@@ -182,7 +182,8 @@ def test_the_tremor_of_a_hand_does_not_carry_the_scale_through_a_turn() -> None:
 def test_one_that_looks_like_a_wide_lens_is_named() -> None:
     shown, truth, _ = filmed(Segment("truck-left", 3.0), jitter=0, seed=22)
     grown_events: list[Event] = []
-    for views, events in ((grown(opened(grown_events), shown), grown_events), pose(shown)):
+    overlooked = grown(opened(grown_events, stabilizer=False), shown)
+    for views, events in ((overlooked, grown_events), pose(shown)):
         assert views.intrinsics[0, 0, 0] < 0.8 * truth.path.focal_px[0]
         (text,) = warnings(events)
         assert "image stabilizer" in text

@@ -64,7 +64,7 @@ def paint(seed: int, texel_m: float, plain: bool = False) -> Atlas:
         return (np.clip(_toned(albedos[n] * light), 0, 1) * 255 + 0.5).astype(np.uint8)
 
     with ThreadPoolExecutor(2) as pool:
-        return _pack(list(pool.map(lit, range(len(jobs)))), solids)
+        return pack(list(pool.map(lit, range(len(jobs)))), solids)
 
 
 def _toned(radiance: np.ndarray) -> np.ndarray:
@@ -155,7 +155,8 @@ def _light(solids, means, i, face, shape, texel_m) -> np.ndarray:
     return light
 
 
-def _pack(images: list[np.ndarray], solids: Solids) -> Atlas:
+def pack(images: list[np.ndarray], solids: Solids) -> Atlas:
+    """Return the atlas of six images ``uint8 [rows, columns, 3]`` for each solid."""
     levels = np.zeros((len(images), 12, 3), np.int64)
     count = np.zeros(len(images), np.int64)
     per_m = np.zeros(len(images))
