@@ -54,7 +54,7 @@ def ground(rig: Rig, i: int, near: Map, gray: list[Map], scale: float) -> Map:
         gray: float32 [H, W] image of every view.
         scale: Size of these images relative to the full ones.
     """
-    out, (rows, columns) = np.zeros_like(near), near.shape
+    out = np.zeros_like(near)
     T = rig.T_camera_world[i]
     steps = -(rig.centers @ T[:3, :3].T + T[:3, 3])
     behind = steps[:, 2] > AHEAD * np.linalg.norm(steps, axis=1)
@@ -63,9 +63,9 @@ def ground(rig: Rig, i: int, near: Map, gray: list[Map], scale: float) -> Map:
         return out
     # Its product with a pixel is proportional to the inverse depth of a plane below the path.
     plane = np.cross(steps[j], (1, 0, 0)) @ rig.K_inverse[i] / (scale, scale, 1)
-    of_row = plane[1] * (np.arange(rows) + 0.5) + plane[2]
+    of_row = plane[1] * (np.arange(len(near)) + 0.5) + plane[2]
     top = int(np.searchsorted(of_row, of_row[-1] / FARTHEST))
-    if rows - top < WINDOW_PX[1] or np.mean(near[top:] == 0) < MISSING:
+    if len(near) - top < WINDOW_PX[1] or np.mean(near[top:] == 0) < MISSING:
         return out
     unit = 1 / (of_row[-1] * steps[j, 2])
     A, b = rig.relative(i, j, scale)

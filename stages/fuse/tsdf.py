@@ -38,7 +38,7 @@ FAST = 0.3
 """`advance` of a grown place from which what is near is in a single depth map. Measured: a walk
 through rooms 0.16, drives at 5 and 12 m/s 0.47 and 0.84."""
 FAST_COARSER = 1.5
-"""Factor on the voxels of such a place, which are otherwise sized for the road before the camera."""
+"""Factor on the voxels of such a place, which would be sized for the road before the camera."""
 
 
 class Config(Options):

@@ -137,8 +137,8 @@ def first_model(
 ) -> PlaceModel | None:
     """Return the largest model whose initial pair has at least this angle, if there is one.
 
-    Where the focal length diverges, it keeps its first value. Measured on a slow sideways walk:
-    3 times too long, and with every later attempt more.
+    Where the focal length diverges, it keeps its first value if that is likely. With one that is
+    far too long, a pan looks like a walk along a wall.
     """
     camera = database.read_all_cameras()[-1]
     start = camera.mean_focal_length() / max(camera.width, camera.height)
@@ -154,7 +154,7 @@ def first_model(
     )
     models = mapped(refine_intrinsics=refine_intrinsics)
     if models and refine_intrinsics and has_diverged(start, models[0]):
-        models = mapped(refine_intrinsics=False)
+        models = mapped(refine_intrinsics=False) if start <= LIKELY_FOCAL[1] else []
     return PlaceModel(models[0], models[0].num_reg_images()) if models else None
 
 
