@@ -20,8 +20,8 @@ pycolmap, sparse = later("pycolmap"), later("scipy.sparse")
 
 __all__ = ["ReadoutFit", "ReadoutStep", "offset_among"]
 
-POSE, OWN = 6, 8
-"""Numbers of the unknowns of a pose, and of an image: its pose and its offset."""
+POSE, OFFSET, OWN = 6, 8, 11
+"""Numbers of the unknowns of an image: its pose, with its offset, and with a deformation too."""
 *CENTER, FOCAL, DISTORTION, DURATION = SHARED = range(-5, 0)
 """Columns of the unknowns of all images."""
 REWEIGHTINGS = 4
@@ -93,6 +93,7 @@ class ReadoutFit:
         shifted: Collection[int] = (),
         focal: bool = True,
         center: bool = False,
+        deformed: bool = False,
     ) -> ReadoutStep:
         """Return the best step.
 
@@ -101,15 +102,18 @@ class ReadoutFit:
             shifted: Ids of the images whose offsets may change.
             focal: Whether the focal length may change.
             center: Whether the principal point may change, which is an offset of all images.
+            deformed: Whether each image may be stretched and sheared. That is never applied; it
+                shows residuals of other causes, such as a zoom or something large that moves.
         """
-        free = np.arange(len(self._gradient)) % OWN < POSE
+        unknown = np.arange(len(self._gradient)) % OWN
+        free = (unknown < POSE) | (deformed & (unknown >= OFFSET))
         free[CENTER], free[FOCAL], free[DURATION] = center, focal, duration
         # The small diagonal fixes the gauge.
         diagonal, gradient = np.full(len(free), 1e-6), self._gradient.copy()
         columns: dict[int, slice] = {}
         for view, (image_id, readout) in enumerate(self.readouts.items()):
             if image_id in shifted:
-                own = columns[image_id] = slice(OWN * view + POSE, OWN * (view + 1))
+                own = columns[image_id] = slice(OWN * view + POSE, OWN * view + OFFSET)
                 free[own], diagonal[own] = True, (USUAL_OFFSET * max(readout.size)) ** -2
                 gradient[own] -= diagonal[own] * readout.offset_px
         hessian = (self._hessian + np.diag(diagonal))[np.ix_(free, free)]
@@ -132,10 +136,10 @@ def offset_among(camera: pycolmap.Camera, xyz: Array, xy: Array) -> Array:
     """
     residual = xy - camera.img_from_cam(xyz)
     seen = np.isfinite(residual).all(axis=1)
-    if seen.sum() < OWN:
+    if seen.sum() < OFFSET:
         return np.zeros(2)
-    residual, values = residual[seen], _derivatives(xyz[seen])[..., :OWN]
-    diagonal, change = np.full(OWN, 1e-6), np.zeros(OWN)
+    residual, values = residual[seen], _derivatives(xyz[seen])[..., :OFFSET]
+    diagonal, change = np.full(OFFSET, 1e-6), np.zeros(OFFSET)
     diagonal[POSE:] = (USUAL_OFFSET * max(camera.width, camera.height)) ** -2
     for _ in range(REWEIGHTINGS):
         square = np.sum((residual - values @ change) ** 2, axis=1)
@@ -159,17 +163,18 @@ def _residuals(
 
 
 def _derivatives(xyz: Array) -> Array:
-    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 12].
+    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 15].
 
-    The unknowns are rotation, translation, offset, principal point, focal length and distortion,
-    all scaled to pixels.
+    The unknowns are rotation, translation, offset, deformation, principal point, focal length and
+    distortion, all scaled to pixels.
     """
     x, y = (xyz[:, :2] / xyz[:, 2:]).T
     near, zero, one = np.median(xyz[:, 2]) / xyz[:, 2], np.zeros_like(x), np.ones_like(x)
     turn = np.array([[-x * y, 1 + x * x, -y], [-1 - y * y, x * y, x]])
     shift = np.array([[near, zero, -x * near], [zero, near, -y * near]])
     offset, radial = np.array([[one, zero], [zero, one]]), np.array([[x], [y]])
-    blocks = [turn, shift, offset, offset, radial, (x * x + y * y) * radial]
+    deformation = np.array([[x, zero, y], [zero, y, x]])
+    blocks = [turn, shift, offset, deformation, offset, radial, (x * x + y * y) * radial]
     return np.concatenate(blocks, axis=1).transpose(2, 0, 1)
 
 

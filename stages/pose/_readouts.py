@@ -40,7 +40,11 @@ SHIFTED, AROUND = 6, 10
 STABILIZED, IMPROVED = 0.06, 0.008
 """Shares of the squared residuals that first offsets must explain, and a change of them. Measured
 with a stabilizer: 0.12 to 0.76 on rendered films. Without one: up to 0.03 with a rolling shutter,
-and 0.04 on red kitchen. Two hand-held clips of unknown cameras have 0.05 and 0.08."""
+and 0.04 on red kitchen."""
+DEFORMED = 0.08
+"""Most that a deformation of each image may explain after the offsets, relative to them. Offsets
+explain a part of any fault. Measured on young models: about 0.03 with a stabilizer; 0.12 to 3 with
+a slow zoom, something large that moves, a mirror, or a shutter that is not corrected."""
 CLEARLY = 0.25
 """The first share while the duration of the readout still changes."""
 SETTLED_PX = 0.1
@@ -122,9 +126,7 @@ class Readouts:
             step = step_of(duration=rolls, shifted=shifted)
             significant = step_of(duration=False).remaining - step.remaining >= IMPROVED
             return (significant and self._shift(keyframes, step)) or rolls
-        step_of = partial(fit.step, duration=rolls, center=True)
-        free, fixed = step_of(shifted=shifted).remaining, step_of().remaining
-        explained = 1 - free / fixed if self._may_shift else 0.0
+        explained = _explained_by_offsets(fit, shifted, rolls=rolls) if self._may_shift else 0.0
         rolls = rolls and self._shutter.improve(shot, fit.step)
         if explained < (CLEARLY if rolls else STABILIZED):
             return rolls
@@ -213,6 +215,14 @@ def rectified(keyframes: Keyframes, readouts: Mapping[int, Readout]) -> Keyframe
         for name, values in fields.items():
             values[image_id - 1] = resampled[name](resampling, values[image_id - 1])
     return replace(keyframes, **fields, velocity=None)
+
+
+def _explained_by_offsets(fit: ReadoutFit, shifted: list[int], *, rolls: bool) -> float:
+    """Return their share of the squared residuals; 0 if these have another cause."""
+    step_of = partial(fit.step, duration=rolls, center=True)
+    fixed, free = step_of().remaining, step_of(shifted=shifted).remaining
+    deformed = step_of(shifted=shifted, deformed=True).remaining
+    return 1 - free / fixed if free - deformed <= DEFORMED * (fixed - free) else 0.0
 
 
 def _last_shot(place: PlaceModel, keyframes: Keyframes) -> tuple[int, list[int]]:

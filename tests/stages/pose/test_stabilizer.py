@@ -7,6 +7,7 @@ import numpy as np
 import pycolmap
 import pytest
 
+from benchmarks import agreement
 from pipeline.contract import Event, Keyframes, Metric, Views
 from stages.pose._focal_length import STABILIZED_WARNING
 from stages.pose._places import select
@@ -187,3 +188,20 @@ def test_one_that_looks_like_a_wide_lens_is_named() -> None:
         assert views.intrinsics[0, 0, 0] < 0.8 * truth.path.focal_px[0]
         (text,) = warnings(events)
         assert "image stabilizer" in text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        ("slow zoom", "truck-0-z0.005"),
+        ("rolling shutter", "truck-0-x1"),
+        ("moving foreground", "turn-0"),
+    ],
+)
+def test_other_faults_are_not_taken_for_one(wanted: tuple[str, str]) -> None:
+    case = next(one for one in agreement.cases(1) if (one.kind, one.name) == wanted)
+    result = agreement.result_of(case, live=True)
+    assert result.posed == len(case.T_world_camera)
+    assert "stabilizer_px" not in result.metrics
+    assert result.doubt or not result.wrong
