@@ -27,7 +27,7 @@ MISSING = 0.4
 """Share of that part of the image that must be unknown."""
 RATIOS = np.arange(0.2, 0.95, 0.015)
 """For each plane, its depth at the lower border over that of the same point from the view behind.
-Image motion is about linear in it."""
+Image motion is about linear in it. From steps of three times the height, the road gets holes."""
 RELIEF = 4
 """Number of planes on each side of the best one that curbs, verges and slopes may reach."""
 APART = 3
@@ -40,6 +40,8 @@ NOISE = 0.5
 """Standard deviation of such detail on a plain surface, in gray levels."""
 LEAST_MATCH, LEAST_LEAD = 0.6, 0.2
 """Minimum correlation of a window, and its minimum lead."""
+LEAST_SHARE = 0.2
+"""Share of the windows that must match on one plane. Measured: by chance 0.08, KITTI from 0.44."""
 LEAST_PATCH_PX, PATCH_STEP = 400, 0.01
 """Minimum area of a patch, and the largest relative change of height between its pixels."""
 
@@ -93,7 +95,10 @@ def _correlations(image: Map, other: Map, homographies: list[Array], top: int) -
 
 def _best_planes(match: Map) -> Map:
     """Return 1 / ratio - 1 of the plane of each pixel [h, W]; 0 where none clearly matches."""
-    most = int(np.argmax(np.count_nonzero(match > LEAST_MATCH, axis=(1, 2))))
+    shares = np.mean(match > LEAST_MATCH, axis=(1, 2))
+    most = int(shares.argmax())
+    if shares[most] < LEAST_SHARE:
+        return np.zeros_like(match[0])
     first, last = np.clip((most - RELIEF, most + RELIEF), APART, len(match) - APART - 1)
     best = first + match[first : last + 1].argmax(axis=0)
     around = best + np.reshape((-APART, -1, 0, 1, APART), (-1, 1, 1))

@@ -20,6 +20,7 @@ from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._agreement import Agreement, PosedFeatures, agreement, posed_features
+from stages.pose._cameras import FOCAL_GUESS
 from stages.pose._features import Features
 from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._focal_length import LIKELY_FOCAL, focal_share, has_diverged
@@ -137,8 +138,9 @@ def first_model(
 ) -> PlaceModel | None:
     """Return the largest model whose initial pair has at least this angle, if there is one.
 
-    Where the focal length diverges, it keeps its first value if that is likely. With one that is
-    far too long, a pan looks like a walk along a wall.
+    An unknown focal length is estimated from the initial pair. That fails on a straight way, and
+    the one of the database is then the start. Where it diverges, it keeps that value if it is
+    likely: with one that is far too long, a pan looks like a walk along a wall.
     """
     camera = database.read_all_cameras()[-1]
     start = camera.mean_focal_length() / max(camera.width, camera.height)
@@ -150,8 +152,13 @@ def first_model(
         init_min_num_inliers=INITIAL_INLIERS,
         registered=lambda: None,
         refine_distortion=False,
-        from_guess=True,
     )
+    if not camera.has_prior_focal_length and np.isclose(start, FOCAL_GUESS):
+        for model in mapped(refine_intrinsics=refine_intrinsics)[:1]:
+            likely = LIKELY_FOCAL[0] <= focal_share(model) <= LIKELY_FOCAL[1]
+            if likely and model.num_reg_images() >= FIRST - 1:
+                return PlaceModel(model, model.num_reg_images())
+    mapped = partial(mapped, from_guess=True)
     models = mapped(refine_intrinsics=refine_intrinsics)
     if models and refine_intrinsics and has_diverged(start, models[0]):
         models = mapped(refine_intrinsics=False) if start <= LIKELY_FOCAL[1] else []

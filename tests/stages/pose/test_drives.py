@@ -1,0 +1,125 @@
+"""A camera on a vehicle is followed, and its place has the road: a rendered street, and KITTI."""
+
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+
+from pipeline.contract import Context, Keyframes, Views
+from stages._geometry.transforms import align_cameras
+from stages.depth import multiview
+from stages.fuse import tsdf
+from stages.pose._features import Features
+from stages.pose._front_end import SiftFrontEnd
+from stages.pose._matching import match_new
+from tests.stages.pose.test_loops import until
+from tests.stages.pose.test_pose import keyframes
+from tests.stages.pose.test_rolling_shutter import BAR_PERCENT, error_percent
+from tests.stages.pose.test_zoom import grown, opened
+from tests.support.replay import growing_keyframes, live_stages
+from tests.support.scenes import Similarity, encode, trajectory_error
+from tests.support.scenes.staged import Staged
+from tests.support.scenes.street import drive
+
+pytestmark = pytest.mark.slow
+
+MOST = 550
+
+
+@cache
+def driven(step_m: float, count: int) -> tuple[Keyframes, Staged]:
+    film = drive(2, seconds=count / 3, speed_m_s=3 * step_m, fps=3)
+    return keyframes(np.array(film.images)), film
+
+
+def feature_counts(shown: Keyframes, *batches: range) -> list[int]:
+    features, sift = [Features.none()] * len(shown.index), SiftFrontEnd(fast=True)
+    for rows in batches:
+        match_new(sift, shown, features, np.array(rows), most=MOST, overlap=1, adaptive=True)
+    return [len(some) for some in features]
+
+
+def test_a_fast_car_is_followed_unless_the_number_of_features_is_fixed() -> None:
+    shown, truth = driven(6, 16)
+    views = grown(opened([]), shown)
+    assert np.array_equal(views.index, shown.index)
+    assert error_percent(views, truth) < BAR_PERCENT
+    assert views.intrinsics[:, 0, 0] == pytest.approx(truth.path.focal_px[0], rel=0.02)
+    fixed = opened([], features=MOST)
+    fixed.process(until(shown, 3))
+    assert max(map(len, fixed._models.features)) <= MOST
+
+
+def test_only_keyframes_that_share_little_get_more_features() -> None:
+    assert max(feature_counts(driven(0.3, 3)[0], range(3))) <= MOST
+    images = driven(6, 16)[0].images
+    stops = keyframes(images[[0, 1, *[2] * 10]])
+    counts = feature_counts(stops, range(12))
+    assert min(counts[:4]) > 2 * MOST
+    assert counts[-1] <= MOST
+    assert counts == feature_counts(stops, range(1), range(1, 2), range(2, 12))
+    cut = replace(keyframes(images[[0, 8]]), shot=np.arange(2, dtype=np.int32))
+    assert max(feature_counts(cut, range(2))) <= MOST
+
+
+def test_the_road_is_in_the_cloud_and_the_refinement_keeps_what_was_there() -> None:
+    shown, truth = driven(3.6, 10)
+    fov_deg = np.degrees(2 * np.arctan(320 / truth.path.focal_px[0]))
+    growing = grown(opened([], fov_deg=fov_deg), shown)
+    scale, R, t = align_cameras(growing.T_world_camera, truth.T_world_camera)
+
+    def areas_m2(views: Views) -> np.ndarray:
+        """Return those of the ground and of the rest."""
+        depth, fuse = multiview.Model(multiview.Config()), tsdf.Model(tsdf.Config())
+        for stage in (depth, fuse):
+            stage.open(Context(threads=1, grows=True))
+        points = fuse.process(views, depth.process(views))
+        xyz = Similarity(scale=scale, R=R, t=t)(points.xyz[::10].astype(np.float64))
+        right = np.abs(truth.scene.solids.clearance_m(xyz)) < 0.3
+        assert right.mean() > 0.75
+        assert len(points.xyz) < 150_000
+        return 10 * (scale * points.voxel_size) ** 2 * np.bincount(xyz[right, 1] < -0.3)
+
+    last = replace(growing, growing=False)
+    live, refined = areas_m2(last), areas_m2(replace(last, incremental=False))
+    # A road of 8 m; how much is added beside it depends on where the voxels lie.
+    assert min(live[0], refined[0]) > 8 * 3.6 * 9
+    assert refined[1] > live[1]
+
+
+def last_state(path: Path) -> tuple[Keyframes, Views | None, np.ndarray | None]:
+    """Return what preset live has made of a video just before it ends."""
+    stages, views = live_stages(path), None
+    states = [one for _, one in growing_keyframes(path, stages)]
+    for shown in states:
+        views = stages["pose"].process(shown) or views
+    return states[-1], views, views and stages["depth"].process(replace(views, growing=False)).depth
+
+
+@pytest.mark.data
+def test_kitti_as_a_video_has_a_place_before_it_ends(data: Path, tmp_path: Path) -> None:
+    folder, path = data / "kitti-seq1", tmp_path / "drive.mp4"
+    images = [np.asarray(cv2.imread(str(one))) for one in sorted(folder.glob("image_l/*"))]
+    encode(path, images, fps=10, crf=20, bframes=0)
+    shown, views, depth = last_state(path)
+    assert views is not None
+    assert depth is not None
+    assert np.array_equal(views.index, shown.index)
+    true = np.tile(np.eye(4), (len(views.index), 1, 1))
+    true[:, :3] = np.loadtxt(folder / "poses.txt")[views.index].reshape(-1, 3, 4)
+    error = trajectory_error(views.T_world_camera, true)
+    assert error.percent < BAR_PERCENT
+    focal_px, center_px = views.intrinsics[0, 1, 1:]
+    row = 270
+    below_m = error.alignment.scale * depth[1:, row, 420:540] * (row + 0.5 - center_px) / focal_px
+    assert np.isfinite(below_m).mean() > 0.6
+    # The height of the camera: Geiger et al., IJRR 2013, figure 3.
+    assert np.nanmedian(below_m) == pytest.approx(1.65, rel=0.15)
+
+
+@pytest.mark.data
+def test_a_pan_is_not_taken_for_a_walk_with_a_long_lens(data: Path) -> None:
+    assert last_state(data / "action-sam2/bedroom.mp4")[1] is None
