@@ -20,9 +20,8 @@ from pipeline.contract import Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._agreement import Agreement, PosedFeatures, agreement, posed_features
-from stages.pose._cameras import FOCAL_GUESS
 from stages.pose._features import Features
-from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
+from stages.pose._fisheye import has_barrel_distortion, is_fisheye, replaces_ordinary
 from stages.pose._focal_length import LIKELY_FOCAL, focal_share, has_diverged
 from stages.pose._lenses import has_zoomed
 from stages.pose._mapping import FOCAL_RATIOS, MIN_ANGLE_DEG, map_incrementally
@@ -153,7 +152,7 @@ def first_model(
         registered=lambda: None,
         refine_distortion=False,
     )
-    if not camera.has_prior_focal_length and np.isclose(start, FOCAL_GUESS):
+    if not (camera.has_prior_focal_length or is_fisheye(camera)):
         for model in mapped(refine_intrinsics=refine_intrinsics)[:1]:
             likely = LIKELY_FOCAL[0] <= focal_share(model) <= LIKELY_FOCAL[1]
             if likely and model.num_reg_images() >= FIRST - 1:

@@ -1,24 +1,26 @@
 """The stages of preset live on a file, clip by clip and without a clock."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 from pipeline.config import load
-from pipeline.contract import Context, Keyframes, Source
+from pipeline.contract import Context, Event, Keyframes, Source
 from pipeline.contract.stage import find
 
 STEPS = ("decode", "sample", "flow", "overlay", "segment", "keyframe", "pose", "depth", "fuse")
 
 
-def live_stages(path: Path, words: Sequence[str] = ()) -> dict[str, Any]:
+def live_stages(
+    path: Path, words: Sequence[str] = (), report: Callable[[Event], None] = lambda _: None
+) -> dict[str, Any]:
     """Return the open stages up to the surface, by step; `words` are options of the command."""
     stages = {}
     for one in load(preset="live", overrides=list(words), uri=str(path)).choices:
         if one.step in STEPS:
             stages[one.step] = find(one.step, one.model)(one.options)
-            stages[one.step].open(Context(threads=1, grows=True))
+            stages[one.step].open(Context(threads=1, grows=True, report=report))
     return stages
 
 

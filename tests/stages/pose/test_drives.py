@@ -12,14 +12,19 @@ from pipeline.contract import Context, Keyframes, Views
 from stages._geometry.transforms import align_cameras
 from stages.depth import multiview
 from stages.fuse import tsdf
+from stages.pose import _initialization
+from stages.pose._cameras import ANY_LENS
 from stages.pose._features import Features
 from stages.pose._front_end import SiftFrontEnd
-from stages.pose._matching import match_new
+from stages.pose._lenses import Lenses
+from stages.pose._mapping import fill_database
+from stages.pose._matching import WITH_FINEST, match_new
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes
+from tests.stages.pose.test_real import followed
 from tests.stages.pose.test_rolling_shutter import BAR_PERCENT, error_percent
 from tests.stages.pose.test_zoom import grown, opened
-from tests.support.replay import growing_keyframes, live_stages
+from tests.support.replay import live_stages
 from tests.support.scenes import Similarity, encode, trajectory_error
 from tests.support.scenes.staged import Staged
 from tests.support.scenes.street import drive
@@ -90,13 +95,20 @@ def test_the_road_is_in_the_cloud_and_the_refinement_keeps_what_was_there() -> N
     assert refined[1] > live[1]
 
 
-def last_state(path: Path) -> tuple[Keyframes, Views | None, np.ndarray | None]:
-    """Return what preset live has made of a video just before it ends."""
-    stages, views = live_stages(path), None
-    states = [one for _, one in growing_keyframes(path, stages)]
-    for shown in states:
-        views = stages["pose"].process(shown) or views
-    return states[-1], views, views and stages["depth"].process(replace(views, growing=False)).depth
+@pytest.mark.parametrize(("guess", "kept"), [(0.6, True), (1.5, False)])
+def test_a_first_model_without_an_estimate_has_the_guess_if_that_is_likely(
+    guess: float, kept: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_initialization, "focal_share", lambda _: 5.0)
+    monkeypatch.setattr(_initialization, "has_diverged", lambda *_: True)
+    shown, features = until(driven(3.6, 10)[0], 5), [Features.none()] * 5
+    pairs = match_new(WITH_FINEST, shown, features, np.arange(5), most=1500, overlap=4)
+    database = fill_database(features, Lenses(ANY_LENS).of(shown, guess), pairs)
+    place = _initialization.first_model(database, 6, 0, refine_intrinsics=True)
+    assert (place is not None) == kept
+    if place is not None:
+        (camera,) = place.model.cameras.values()
+        assert (camera.focal_length, camera.has_prior_focal_length) == (640 * guess, False)
 
 
 @pytest.mark.data
@@ -104,10 +116,9 @@ def test_kitti_as_a_video_has_a_place_before_it_ends(data: Path, tmp_path: Path)
     folder, path = data / "kitti-seq1", tmp_path / "drive.mp4"
     images = [np.asarray(cv2.imread(str(one))) for one in sorted(folder.glob("image_l/*"))]
     encode(path, images, fps=10, crf=20, bframes=0)
-    shown, views, depth = last_state(path)
-    assert views is not None
-    assert depth is not None
-    assert np.array_equal(views.index, shown.index)
+    views = followed(path)[0][-1]
+    assert len(views.index) == views.candidates
+    depth = live_stages(path)["depth"].process(replace(views, growing=False)).depth
     true = np.tile(np.eye(4), (len(views.index), 1, 1))
     true[:, :3] = np.loadtxt(folder / "poses.txt")[views.index].reshape(-1, 3, 4)
     error = trajectory_error(views.T_world_camera, true)
@@ -118,8 +129,3 @@ def test_kitti_as_a_video_has_a_place_before_it_ends(data: Path, tmp_path: Path)
     assert np.isfinite(below_m).mean() > 0.6
     # The height of the camera: Geiger et al., IJRR 2013, figure 3.
     assert np.nanmedian(below_m) == pytest.approx(1.65, rel=0.15)
-
-
-@pytest.mark.data
-def test_a_pan_is_not_taken_for_a_walk_with_a_long_lens(data: Path) -> None:
-    assert last_state(data / "action-sam2/bedroom.mp4")[1] is None

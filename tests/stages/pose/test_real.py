@@ -5,11 +5,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline.config import load
 from pipeline.contract import Context, Keyframes, Source, Views, Warn
 from pipeline.contract.stage import find, options_of
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import align_sim3
+from tests.support.replay import growing_keyframes, live_stages
 
 pytestmark = pytest.mark.data
 
@@ -96,19 +96,10 @@ def test_a_film_of_two_rooms(data: Path):
 
 def followed(path: Path, *words: str) -> tuple[list[Views], list[str]]:
     """Return the states of the place and the warnings while a clip passes preset live."""
-    stages, events = {}, []
-    for one in load(preset="live", overrides=list(words), uri=str(path)).choices:
-        if one.step in ("decode", "sample", "flow", "segment", "keyframe", "pose"):
-            stages[one.step] = find(one.step, one.model)(one.options)
-            stages[one.step].open(Context(threads=1, grows=True, report=events.append))
-    reader = stages["decode"].process(Source(uri=str(path), shown=path.name, name="clip"))
-    grown = []
-    for frames in stages["sample"].process(reader):
-        motion = stages["flow"].process(frames)
-        some = stages["keyframe"].process(frames, motion, stages["segment"].process(frames, motion))
-        if some is not None and (views := stages["pose"].process(some)) is not None:
-            grown.append(views)
-    reader.close()
+    events = []
+    stages = live_stages(path, words, events.append)
+    states = (stages["pose"].process(some) for _, some in growing_keyframes(path, stages))
+    grown = [views for views in states if views is not None]
     return grown, [one.text for one in events if isinstance(one, Warn)]
 
 
