@@ -58,6 +58,12 @@ def test_nothing_is_made_up_where_the_images_do_not_tell() -> None:
     assert not found(lanes, lanes)[ROAD].any()
 
 
+def test_a_pattern_that_matches_at_many_heights_gives_no_wrong_depth() -> None:
+    streaks = cv2.GaussianBlur(asphalt(), (0, 0), 2, sigmaY=40)
+    near = found(8 * streaks + 0.1 * asphalt(1), 8 * streaks + 0.1 * asphalt(2), (0, 0, 0.8))
+    assert np.mean((near > 0) & (np.abs(near / NEAR - 1) > 0.05)) < 0.001
+
+
 def test_it_is_only_looked_for_where_a_camera_that_moves_ahead_lacks_it() -> None:
     assert not found(asphalt(), asphalt(), known=0.1).any()
     assert not found(asphalt(), asphalt(), (1, 0, 1)).any()
