@@ -21,7 +21,12 @@ def connected(xyz: Array, distance: float) -> list[Array]:
     from scipy.sparse.csgraph import connected_components
     from scipy.spatial import cKDTree
 
-    cells, cell = np.unique(np.floor(xyz / distance), axis=0, return_inverse=True)
+    at = np.floor(xyz / distance)
+    # Sorting one number for each is faster than sorting rows.
+    x, y, z = (np.unique(axis, return_inverse=True)[1] for axis in at.T)
+    key = (x * (y.max() + 1) + y) * (z.max() + 1) + z
+    _, first, cell = np.unique(key, return_index=True, return_inverse=True)
+    cells = at[first]
     # Cells that share a side, an edge or a corner.
     i, j = cKDTree(cells).query_pairs(1.8, output_type="ndarray").T
     links = coo_array((np.ones(len(i), np.bool_), (i, j)), shape=(len(cells),) * 2)

@@ -6,12 +6,14 @@ distribution. Points with equal labels that touch each other are one object.
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 import numpy as np
 from pydantic import Field
 
 from pipeline.contract import Array, DepthMaps, Objects, Options, Points, Stage, Views
-from stages._geometry.transforms import invert, project
 from stages.objects._boxes import box_around, connected
+from stages.objects._visibility import visible
 
 __all__ = ["Config", "Model"]
 
@@ -20,9 +22,6 @@ TOUCHING = 3.0
 FRAGMENT = 0.05
 """Least number of points of an object, as a share of the largest one with the same label. Smaller
 ones are mostly fragments of objects that are partly hidden."""
-SAME_DEPTH, SAME_VOXELS = 0.02, 2.0
-"""Difference up to which the depth of a view confirms a point: share of the depth, or voxels,
-whichever is more."""
 SHOWN = 0.1
 """Least share of the points of an object that a view must show to count as a sighting."""
 
@@ -82,39 +81,24 @@ class Model(Stage[Config]):
 
         Also returns the points that each view has named, as rows, with their classes there.
         """
+        seen, named = np.zeros(len(points.xyz), np.int32), []
         # Only the classes that occur: a table of all would take a lot of memory.
-        present = np.unique(classes)
-        number = np.zeros(256, np.int64)
-        number[present] = np.arange(len(present))
-        votes = np.zeros((len(points.xyz), len(present)), np.uint16)
-        named = []
-        for view in range(len(classes)):
-            rows, y, x = _visible(points, views, depth, view)
-            found = classes[view, y, x]
-            votes[rows, number[found]] += 1
-            named.append((rows[found > 0].astype(np.int32), found[found > 0]))
+        votes = defaultdict[int, Array](lambda: np.zeros(len(seen), np.uint16))
+        for view, (rows, pixels) in enumerate(visible(points, views, depth)):
+            seen[rows] += 1
+            found = classes[view].take(pixels)
+            rows, found = rows[found > 0], found[found > 0]
+            for number in np.flatnonzero(np.bincount(found)).tolist():
+                votes[number][rows[found == number]] += 1
+            named.append((rows.astype(np.int32), found))
             self.progress(view + 1, len(classes))
-        seen = np.maximum(votes.sum(axis=1), 1)
-        votes[:, present == 0] = 0
-        best = votes.argmax(axis=1)
-        most = votes[np.arange(len(votes)), best]
-        share = most / seen
+        best, most = np.zeros(len(seen), np.uint8), np.zeros(len(seen), np.uint16)
+        for number in sorted(votes):
+            best[votes[number] > most] = number
+            np.maximum(most, votes[number], out=most)
+        share = most / np.maximum(seen, 1)
         agreed = (share >= self.config.agreement) & (most >= self.config.min_views)
-        return np.where(agreed, present[best], 0), share, named
-
-
-def _visible(
-    points: Points, views: Views, depth: DepthMaps, view: int
-) -> tuple[Array, Array, Array]:
-    """Return the rows of the points that a view sees, and the row and column of their pixels."""
-    uv, z = project(points.xyz, views.intrinsics[view], invert(views.T_world_camera[view]))
-    height, width = depth.depth.shape[1:]
-    rows = np.flatnonzero((z > 0) & (uv >= 0).all(axis=1) & (uv < (width, height)).all(axis=1))
-    x, y = uv[rows].astype(np.int64).T
-    apart = np.abs(depth.depth[view, y, x] - z[rows])
-    # Unknown depth compares as False.
-    same = apart < np.maximum(SAME_DEPTH * z[rows], SAME_VOXELS * points.voxel_size)
-    return rows[same], y[same], x[same]
+        return np.where(agreed, best, 0), share, named
 
 
 def _sightings(
@@ -137,6 +121,8 @@ def _of_vertices(points: Points, point_object: Array) -> Array:
 
     if points.vertices is None:
         return np.zeros(0, np.int32)
+    if np.array_equal(points.vertices, points.xyz):
+        return point_object
     _, nearest = cKDTree(points.xyz).query(
         points.vertices, distance_upper_bound=2 * points.voxel_size
     )

@@ -9,8 +9,10 @@ import pytest
 
 from pipeline.contract import Context, DepthMaps, Objects, Points, Views
 from stages._formats.ply_reader import read_ply
+from stages._geometry.transforms import invert, project
 from stages.fuse import tsdf
 from stages.objects import votes
+from stages.objects._visibility import visible
 from tests.support import results
 from tests.support.posed import posed_views
 from tests.support.scenes.colored_things import SHAPES, Furnished, furnished
@@ -133,3 +135,18 @@ def test_objects_reach_the_files(
         assert one["seen_s"][0][0] <= one["seen_s"][0][1]
     assert len(read_ply(tmp_path / "points.ply").xyz) == len(points.xyz)
     assert read_ply(tmp_path / "mesh.ply").triangles is not None
+
+
+def test_culling_loses_no_point_that_a_view_sees(
+    views: Views, depth: DepthMaps, points: Points
+) -> None:
+    height, width = depth.depth.shape[1:]
+    for view, (rows, pixels) in enumerate(visible(points, views, depth)):
+        uv, z = project(points.xyz, views.intrinsics[view], invert(views.T_world_camera[view]))
+        inside = np.flatnonzero((z > 0) & ((uv >= 0) & (uv < (width, height))).all(axis=1))
+        (x, y), z = uv[inside].astype(np.int64).T, z[inside]
+        same = np.abs(depth.depth[view, y, x] - z) < np.maximum(0.02 * z, 2 * points.voxel_size)
+        assert 0 < len(rows) < len(inside) < len(points.xyz)
+        # A point exactly on the border of a pixel may be rounded either way.
+        wanted = inside[same] << 32 | (y * width + x)[same]
+        assert len(np.setxor1d(rows << 32 | pixels, wanted)) < 1e-4 * len(rows)
