@@ -160,7 +160,7 @@ def result_of(case: Case, folder: Path, seconds: float, words: list[str]) -> Res
     cloud = file_cloud(film, folder, seconds)
     on_file = f_score(film, cloud, seconds) if len(cloud) else 0.0
     film, seconds = film.after_rest(STILL), seconds + STILL / 30
-    run = watched(film.path, folder / "runs" / case.name, seconds, *words, still=STILL)
+    run = watched(film.path, folder / "runs" / case.name, seconds, *film.words, *words, still=STILL)
     frames = pq.read_table(run.folder / "frames.parquet")
     film = film.as_received(frames["index"].to_numpy(), frames["pts_s"].to_numpy())
     decoded, trajectories = metrics(run, "decode"), run.states[TRAJECTORY]
@@ -227,7 +227,7 @@ def file_cloud(film: Filmed, folder: Path, seconds: float) -> Array:
     if not (out / "manifest.json").exists():
         command = [sys.executable, "-m", "pipeline.cli", "run", str(film.path), "--out", str(out)]
         words = ["--quiet", f"decode.end_s={seconds:g}", "splat.model=none", "report.model=none"]
-        subprocess.run([*command, *words], cwd=ROOT, stdout=subprocess.DEVNULL)
+        subprocess.run([*command, *film.words, *words], cwd=ROOT, stdout=subprocess.DEVNULL)
     if not (out / CLOUD).exists():
         return np.zeros((0, 3))
     states = {name: [State(0.0, out / name)] for name in (TRAJECTORY, CLOUD)}
@@ -264,7 +264,7 @@ def cuts(options: argparse.Namespace) -> None:
         film = filmed(name, options.folder)
         rested, seconds = film.after_rest(STILL), float(film.pts_s[-1]) - LAST_S
         out, rest_s = options.folder / "runs" / name, rested.still_s
-        run = watched(film.path, out, seconds + rest_s, *options.words, still=STILL)
+        run = watched(film.path, out, seconds + rest_s, *film.words, *options.words, still=STILL)
         frames = pq.read_table(run.folder / "frames.parquet")
         rested = rested.as_received(frames["index"].to_numpy(), frames["pts_s"].to_numpy())
         states = clouds(run, rested, growing(run.states[CLOUD], run))

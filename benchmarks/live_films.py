@@ -20,6 +20,7 @@ from tests.support.scenes import encode
 from tests.support.scenes.live import COVERED_S, FILMS
 from tests.support.scenes.rolling import rolling
 from tests.support.scenes.staged import Staged
+from tests.support.stereo_scenes import BASELINE_M, right_of
 
 __all__ = ["FOLDER", "VARIED", "Filmed", "filmed", "surface"]
 
@@ -33,11 +34,14 @@ PHONE = "phone-"
 """The same for those that have an optical stabilizer as well."""
 REPEATED = ROLLING + "repeated"
 """Name of the one in which every fourth frame is shown twice, as from 24 to 30 fps."""
+STEREO = "stereo-"
+"""Beginning of the names of those that hold a right view too, side by side."""
 VARIED = {
     DRIFTING: "corridor",
     REPEATED: "loop",
     **{ROLLING + name: name for name in ("arc", "loop", "corridor", "shaken", "pan", "person")},
     **{PHONE + name: name for name in ("arc", "loop", "corridor", "shaken", "pan", "person")},
+    **{STEREO + name: name for name in ("arc", "loop", "corridor", "person")},
 }
 """The film that each of these is made from."""
 EVERY = 6
@@ -66,6 +70,12 @@ class Filmed:
     """When each was first seen with enough parallax, float64 [N]; infinite if never."""
     still_s: float = 0.0
     """How long the camera rests before the film begins."""
+
+    @property
+    def words(self) -> list[str]:
+        """Options of the command that the film needs."""
+        pairs = ["decode.stereo=side_by_side", "depth.model=stereo"]
+        return [*pairs, f"depth.baseline_m={BASELINE_M}"] if self.name.startswith(STEREO) else []
 
     @property
     def lost_s(self) -> tuple[float, float] | None:
@@ -132,7 +142,12 @@ def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     shown = (np.arange(int(slower * len(film.pts_s))) / slower).astype(np.int64)
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
-        images = _narrowed(film) if name == DRIFTING else _rolling(film, name.startswith(PHONE))
+        if name == DRIFTING:
+            images = _narrowed(film)
+        elif name.startswith(STEREO):
+            images = _pairs(film)
+        else:
+            images = _rolling(film, name.startswith(PHONE))
         encode(unfinished, [images[i] for i in shown], bframes=0)
         unfinished.replace(video)
     return replace(
@@ -150,6 +165,12 @@ def _narrowed(film: Filmed) -> list[Array]:
     with av.open(str(film.path)) as source:
         frames = source.decode(video=0)
         return [one.to_ndarray(format="rgb24", width=NARROW, height=one.height) for one in frames]
+
+
+def _pairs(film: Filmed) -> list[Array]:
+    left = FILMS[film.name](640)
+    right = replace(left, path=replace(left.path, T_world_camera=right_of(left.T_world_camera)))
+    return [np.hstack(pair) for pair in zip(left.images, right.images, strict=True)]
 
 
 def _rolling(film: Filmed, stabilized: bool) -> list[Array]:

@@ -56,7 +56,8 @@ def shared(views: Views, depth: Array) -> Array:
 def measure(name: str, kind: str, words: list[str]) -> list[float]:
     """Return the cells of a film's row."""
     film, scene = filmed(name), FILMS[VARIED.get(name, name)](640)
-    stages, true = live_stages(film.path, words), cache(lambda frame: scene.depth(frame))
+    stages = live_stages(film.path, [*film.words, *words])
+    true = cache(lambda frame: scene.depth(frame))
     clouds, cpu_s, count = list[tuple[float, Array]](), 0.0, 0
     for at_s, keyframes in growing_keyframes(film.path, stages):
         if (views := stages["pose"].process(keyframes)) is None:

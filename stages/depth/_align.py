@@ -9,6 +9,7 @@ does not explain is preserved.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
@@ -58,6 +59,10 @@ class Anchors:
     z: Floats
     """[N], in the units of the views."""
 
+    def divided(self, unit: float) -> Anchors:
+        """Return them in another unit."""
+        return Anchors(self.xy, self.z / unit)
+
 
 @dataclass(frozen=True, slots=True)
 class Alignment:
@@ -103,7 +108,7 @@ def anchors_of(views: Views, some: list[int] | None = None) -> list[Anchors]:
 
 
 def align(
-    predicted: npt.NDArray[np.float32],
+    predicted: Iterable[Map],
     anchors: list[Anchors],
     kind: Kind,
     *,
@@ -161,9 +166,7 @@ def align(
     return made
 
 
-def one_scale(
-    measured: npt.NDArray[np.float32], anchors: list[Anchors], *, seed: int = 0
-) -> float | None:
+def one_scale(measured: Iterable[Map], anchors: list[Anchors], *, seed: int = 0) -> float | None:
     """Return the factor that makes depth [K, H, W] agree with the points of all views.
 
     None if fewer than `LEAST_POINTS` points have known depth.
@@ -177,7 +180,7 @@ def one_scale(
     return None if fit is None else float(np.exp(fit.theta[0]))
 
 
-def residual_of(depth: npt.NDArray[np.float32], anchors: list[Anchors]) -> float:
+def residual_of(depth: Iterable[Map], anchors: list[Anchors]) -> float:
     """Return the median of |depth / measured - 1| over all points of all views; NaN for none."""
     samples = [_Sample.of("scale", d, a) for d, a in zip(depth, anchors, strict=True)]
     off = np.concatenate([np.abs(sample.x / sample.z - 1) for sample in samples])

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import fields, replace
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -13,10 +14,11 @@ from pipeline.errors import PartNotMade
 from pipeline.shared_memory import LEAP, GrowingStack
 from stages._geometry.transforms import invert
 from stages.depth._align import anchors_of
-from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth
+from stages.depth._kept_views import LeftPlaces
+from stages.depth._photometric_depth import Effort, Estimates
 from stages.depth._realignment import realigned
 
-__all__ = ["QUICK", "GrowingDepth", "select_views"]
+__all__ = ["AGAIN", "QUICK", "QUICK_NEIGHBORS", "GrowingDepth", "select_views"]
 
 QUICK = Effort(
     sweep_px=320,
@@ -42,6 +44,9 @@ With few neighbors, one that agrees is enough: means over all states of .79, .76
 .76, .75 and .71. With an `unseen_cost` of 45 to 80, F-scores of six films are .001 to .007
 higher. The adjacent views in the sweep give the F-scores of the best four within .006, in a fifth
 less time; on six real clips, they leave up to 2 % more of the pixels unknown."""
+QUICK_NEIGHBORS = 6
+"""Maximum number of views to compare each view with while the place grows. Measured on three films:
+1 to 2 % more of the pixels are known than with 4."""
 BESIDE = 4
 """Number of views on each side that it is compared with."""
 AGAIN = 2
@@ -56,8 +61,6 @@ KEPT = 3 * BESIDE
 BATCH = 64
 """Largest number of maps that are estimated together: each takes several times its size meanwhile,
 and the planes of a scene are those of one room."""
-LEFT_BYTES = 150_000_000
-"""Memory for the maps of places that the camera has left: 160 maps of 640x360."""
 MOVED, TURNED, ZOOMED = 0.02, 0.001, 0.005
 """Changes of a view relative to the one before it from which its depth is estimated again:
 translation as a share of their distance, rotation in rad, and focal length as a share."""
@@ -71,10 +74,20 @@ UNKNOWN: Camera = np.full((4, 4), np.nan), np.nan
 """Unlike any other."""
 
 
+class Estimator(Protocol):
+    """A method that estimates the depth of views with the help of those beside them."""
+
+    def depth_of(
+        self, views: Views, rows: Sequence[int], known: dict[int, Estimates]
+    ) -> npt.NDArray[np.float32]:
+        """See `PhotometricDepth.depth_of`."""
+        ...
+
+
 class GrowingDepth:
     """The depth maps of all views so far, by the number of their frame."""
 
-    def __init__(self, estimator: PhotometricDepth) -> None:
+    def __init__(self, estimator: Estimator) -> None:
         """Start without maps."""
         self._estimator = estimator
         self._maps: dict[int, npt.NDArray[np.float32]] = {}
@@ -84,8 +97,7 @@ class GrowingDepth:
         """With which each was last fitted to the sparse points."""
         self._estimates: dict[int, tuple[Estimates, Camera]] = {}
         """What the newest maps were made from, and with which cameras."""
-        self._left: list[dict[int, tuple[npt.NDArray[np.float32], Camera]]] = []
-        """Maps and their cameras of each place that the camera has left, the latest last."""
+        self._left = LeftPlaces[tuple[npt.NDArray[np.float32], Camera]](lambda one: one[0].nbytes)
         self._stack = GrowingStack()
 
     def update(self, views: Views, *, late: bool = False) -> npt.NDArray[np.float32]:
@@ -129,27 +141,16 @@ class GrowingDepth:
             self._estimate_in_batches(views, due, cameras)
             self._cameras |= {index[row]: cameras[index[row]] for row in np.flatnonzero(due)}
             self._realign(views, due, cameras)
-        # What belongs to no view any more would be taken for the depth of one that comes back.
-        self._maps = {i: self._maps[i] for i in index if i in self._maps}
-        self._cameras = {i: self._cameras[i] for i in self._maps}
         self._aligned = {i: self._aligned[i] for i in self._maps}
         unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
         return stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
 
     def _change_place(self, index: set[int]) -> None:
         """Put aside the maps of a place that was left, and take up those of one that is back."""
-        if self._maps and index.isdisjoint(self._maps):
-            self._left.append({i: (self._maps[i], self._cameras[i]) for i in self._maps})
-            self._maps, self._cameras = {}, {}
-        for place in self._left:
-            for i in index & place.keys():
-                self._maps[i], self._cameras[i] = place[i]
-        self._left = [place for place in self._left if index.isdisjoint(place)]
-        sizes = [sum(depth.nbytes for depth, _ in place.values()) for place in self._left]
-        while sum(sizes) > LEFT_BYTES:
-            # A small place is soon estimated again, and is often a false start.
-            smallest = sizes.index(min(sizes))
-            del self._left[smallest], sizes[smallest]
+        made = {i: (depth, self._cameras[i]) for i, depth in self._maps.items()}
+        made = self._left.exchange(made, index)
+        self._maps = {i: depth for i, (depth, _) in made.items()}
+        self._cameras = {i: camera for i, (_, camera) in made.items()}
 
     def _realign(
         self, views: Views, some: npt.NDArray[np.bool_], cameras: dict[int, Camera]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any
 
 import numpy as np
@@ -9,9 +10,9 @@ import numpy.typing as npt
 
 from pipeline.contract import Stage, Views
 from pipeline.errors import PartNotMade
-from stages.depth._align import anchors_of, one_scale, residual_of
+from stages.depth._align import Anchors, anchors_of, one_scale, residual_of
 
-__all__ = ["in_units_of"]
+__all__ = ["in_units_of", "units_per_m"]
 
 Map = npt.NDArray[np.float32]
 
@@ -37,7 +38,23 @@ def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: 
     Raises:
         PartNotMade: The scale cannot be estimated.
     """
-    anchors = anchors_of(views)
+    depth *= np.float32(units_per_m(views, depth, anchors_of(views), stage, what=what, see=see))
+    if views.masks is not None:
+        depth[views.masks] = np.nan
+    return depth
+
+
+def units_per_m(
+    views: Views,
+    depth: Collection[Map],
+    anchors: list[Anchors],
+    stage: Stage[Any],
+    *,
+    what: str,
+    see: str,
+) -> float:
+    """Return the factor by which `in_units_of` scales depth, given the points of each view."""
+    scale: float | None = 1.0
     if views.scale == "arbitrary":
         scale = one_scale(depth, anchors, seed=stage.context.seed)
         if scale is None:
@@ -47,8 +64,7 @@ def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: 
                 "depth.model=multiview"
             )
         stage.measure("depth_units_per_m", scale)
-        depth *= np.float32(scale)
-    residual = residual_of(depth, anchors)
+    residual = residual_of(depth, [some.divided(scale) for some in anchors])
     if np.isfinite(residual):
         stage.measure("alignment_residual_share", residual)
     if residual > DOUBTFUL:
@@ -56,6 +72,4 @@ def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: 
             f"{what}'s depth and the sparse points differ by {100 * residual:.0f} % (median): "
             f"check {see}"
         )
-    if views.masks is not None:
-        depth[views.masks] = np.nan
-    return depth
+    return scale

@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["LEAST_MATCHES", "matched_moves"]
+__all__ = ["LEAST_MATCHES", "LONGEST_SIDE_PX", "matched_moves"]
 
 Image = npt.NDArray[np.uint8]
 Floats = npt.NDArray[np.float64]
@@ -21,14 +21,15 @@ NEAR_MEDIAN_PX = 3.0
 """Matches whose vertical displacement differs more from the pair's median are mismatches."""
 
 
-def matched_moves(left: Image, right: Image) -> Floats:
+def matched_moves(left: Image, right: Image, side_px: int = LONGEST_SIDE_PX) -> Floats:
     """Return displacements (x, y) of features from left to right view, float64 [N, 2] px.
 
     Args:
         left: RGB, uint8 [H, W, 3].
         right: RGB, uint8 [H, W, 3].
+        side_px: Longer side to which larger views are reduced.
     """
-    scale = min(1.0, LONGEST_SIDE_PX / max(left.shape[:2]))
+    scale = min(1.0, side_px / max(left.shape[:2]))
     sift = cv2.SIFT.create(FEATURES)
     (points, words), (others, other_words) = (
         sift.detectAndCompute(_reduced(view, scale), None) for view in (left, right)

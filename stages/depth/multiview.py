@@ -19,15 +19,12 @@ import numpy as np
 from pipeline.contract import Context, DepthMaps, Stage, Views
 from stages._geometry.advance import advance
 from stages._kernels.textured_plane import textured_plane
-from stages.depth._growing_depth import QUICK, GrowingDepth
+from stages.depth._growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth
 from stages.depth._photometric_depth import Effort, PhotometricDepth, PhotometricOptions
 from stages.depth._rig import Rig
 
 __all__ = ["Config", "Model"]
 
-QUICK_NEIGHBORS = 6
-"""Maximum number of views to compare each view with while the place grows. Measured on three films:
-1 to 2 % more of the pixels are known than with 4."""
 FAST = 0.15
 """`advance` among the sparse points from which only adjacent views have much in common. Measured on
 two drives: `QUICK` keeps a third to a half more of the houses."""

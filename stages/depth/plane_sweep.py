@@ -5,16 +5,20 @@ It is the first half of `depth/multiview`: faster but coarser.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import ClassVar
 
 import cv2
 import numpy as np
+import numpy.typing as npt
 from pydantic import Field
 
 from pipeline.contract import Context, DepthMaps, Options, Stage, Views
 from stages._kernels.textured_plane import textured_plane
 from stages.depth._filter import agreement, depth_maps, neighbors_or_reason, unmasked
+from stages.depth._growing_depth import GrowingDepth
+from stages.depth._photometric_depth import Estimates
 from stages.depth._rig import Rig
 from stages.depth._sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
 
@@ -36,7 +40,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Sweeps planes through each view's neighbors."""
 
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -49,6 +53,7 @@ class Model(Stage[Config]):
         """Set the number of threads."""
         super().open(context)
         cv2.setNumThreads(context.threads)
+        self._growing = GrowingDepth(self)
 
     def process(self, views: Views) -> DepthMaps:
         """Return the depth of each view, NaN where unknown.
@@ -56,31 +61,45 @@ class Model(Stage[Config]):
         Raises:
             PartNotMade: There are fewer than two views, they are too small, or none has parallax.
         """
+        if views.incremental:
+            return DepthMaps(depth=self._growing.update(views, late=self.context.late))
+        return DepthMaps(depth=self.depth_of(views, range(len(views.images)), {}))
+
+    def depth_of(
+        self, views: Views, rows: Sequence[int], known: dict[int, Estimates]
+    ) -> npt.NDArray[np.float32]:
+        """Return the depth of some of the views; see `PhotometricDepth.depth_of`."""
         rig = Rig.of(views)
         neighbors = neighbors_or_reason(rig, views.images, self.config.neighbors)
-        count, rows, columns = views.images.shape[:3]
-        scale = min(self.config.side / max(rows, columns), 1.0)
-        size = (max(round(columns * scale), 8), max(round(rows * scale), 8))
+        count, height, width = views.images.shape[:3]
+        scale = min(self.config.side / max(height, width), 1.0)
+        size = (max(round(width * scale), 8), max(round(height * scale), 8))
         small = [shrink(cv2.cvtColor(image, cv2.COLOR_RGB2GRAY), size) for image in views.images]
         max_cost = min(round(WORST * (1 - self.config.min_correlation)), WORST)
-        near = np.empty((count, rows, columns), np.float32)
-        ratio = np.array([size[0] / columns, size[1] / rows])
+        near = np.empty((count, height, width), np.float32)
 
         def one(i: int) -> None:
-            found = sweep(rig, i, neighbors[i], small, scale, self.config.planes, max_cost)
-            enlarge(found, ratio, SURFACE_STEP, near[i])
+            if i in rows or i not in known:
+                planes = self.config.planes
+                known[i] = Estimates(sweep(rig, i, neighbors[i], small, scale, planes, max_cost))
+            found = known[i].alone
+            enlarge(found, np.divide(found.shape[::-1], (width, height)), SURFACE_STEP, near[i])
 
         with ThreadPoolExecutor(self.context.threads) as pool:
             for done, _ in enumerate(pool.map(one, range(count)), 1):
                 self.progress(done, count + 1)
         near = unmasked(near, views.masks)
-        kept = np.zeros_like(near)
-        for i, mates in enumerate(neighbors):
+        kept = np.zeros((len(rows), height, width), np.float32)
+        # What has just come into the picture is in a single other view.
+        least = 1 if views.provisional else 2
+        for n, i in enumerate(rows):
+            mates = neighbors[i]
             agreeing = agreement(rig, i, mates, near[i], near, self.config.consistency, 1.0)
-            kept[i] = np.where(agreeing >= max(min(2, len(mates)), 1), near[i], np.float32(0))
-        depth = depth_maps(kept, views.masks, (rows, columns))
-        known = np.count_nonzero(near)
+            kept[n] = np.where(agreeing >= max(min(least, len(mates)), 1), near[i], np.float32(0))
+        masks = None if views.masks is None else views.masks[list(rows)]
+        depth = depth_maps(kept, masks, (height, width))
+        swept = sum(np.count_nonzero(near[i]) for i in rows)
         self.measure("depth_known_share", np.count_nonzero(np.isfinite(depth)) / depth.size)
-        self.measure("depth_confirmed_share", np.count_nonzero(kept) / known if known else 0.0)
+        self.measure("depth_confirmed_share", np.count_nonzero(kept) / max(swept, 1))
         self.progress(count + 1, count + 1)
-        return DepthMaps(depth=depth)
+        return depth

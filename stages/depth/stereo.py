@@ -11,8 +11,9 @@ between the left and right views is computed and checked in both directions.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
-from typing import Literal
+from typing import ClassVar, Literal
 
 import cv2
 import numpy as np
@@ -21,13 +22,16 @@ from pydantic import Field
 
 from pipeline.contract import Context, DepthMaps, Frames, Resources, Stage, Views
 from pipeline.errors import PartNotMade
+from pipeline.shared_memory import GrowingStack
 from pipeline.weights import Weights
 from stages.depth._align import anchors_of
 from stages.depth._consistency import drop_speckles
 from stages.depth._filter import LEAST_SIDE_PX, SPECKLE_SHARE, SPECKLE_STEP
-from stages.depth._metric_scale import in_units_of
+from stages.depth._growing_depth import AGAIN, select_views
+from stages.depth._kept_views import ImageMap, ImageMaps
+from stages.depth._metric_scale import in_units_of, units_per_m
 from stages.depth._sgbm import sgbm
-from stages.depth._stereo_features import LEAST_MATCHES, matched_moves
+from stages.depth._stereo_features import LEAST_MATCHES, LONGEST_SIDE_PX, matched_moves
 from stages.flow import raft
 from stages.flow._pairs import working_size
 
@@ -49,6 +53,14 @@ NEAREST_PERCENT = 2
 LEAST_RANGE_PX = 16.0
 UNKNOWN_RANGE = 0.25
 """Share of the width to search if neither features nor points give the range."""
+QUICK_SIDE_PX = 320
+"""Longer side at which a growing place matches features, and its pairs while it is late. Measured
+on four films at 640x360: F-scores that are .03 to .06 lower if that is always."""
+LATEST = 3
+"""Least number of the latest pairs whose features give the range of a growing place."""
+SAME_SCALE = 1e-3
+"""Relative change of the scale below which the map of a growing place is not written again."""
+RIG = {"what": "the stereo rig", "see": "depth.baseline_m, and whether the pairs are rectified"}
 
 
 class Config(raft.Config):
@@ -91,6 +103,8 @@ class StereoRaft(raft.Model):
 class Model(Stage[Config]):
     """Converts the disparity of each pair to depth."""
 
+    version: ClassVar[int] = 2
+
     @property
     def resources(self) -> Resources:
         """Resources of one worker."""
@@ -130,6 +144,15 @@ class Model(Stage[Config]):
         if self._learned:
             self._raft = StereoRaft(self.config)
             self._raft.open(context)
+        self._forget()
+
+    def _forget(self) -> None:
+        self._maps, self._stack = ImageMaps(), GrowingStack()
+        self._factors: dict[ImageMap, float] = {}
+        """By which each map of a growing place was last scaled."""
+        self._moves = deque[npt.NDArray[np.float64]](maxlen=SAMPLED)
+        """Of the features of the latest pairs."""
+        self._vertical_px: float | None = None
 
     def process(self, views: Views) -> DepthMaps:
         """Return the depth of each left view in the units of the views, NaN where unknown.
@@ -138,6 +161,37 @@ class Model(Stage[Config]):
             PartNotMade: There are no right views, the baseline is unknown, nothing was matched, or
                 the scale cannot be estimated.
         """
+        if views.incremental:
+            return DepthMaps(depth=self._grown(views))
+        self._forget()
+        depth = self._meters(views)
+        self._report(len(depth), np.count_nonzero(np.isfinite(depth)) / depth.size)
+        return DepthMaps(depth=in_units_of(views, depth, self, **RIG))
+
+    def _grown(self, views: Views) -> Map:
+        """Return the depth of a growing place: each pair is matched once, and then only scaled."""
+
+        def unmasked(rows: list[int]) -> Map:
+            some = select_views(views, rows)
+            depth = self._meters(some)
+            if some.masks is not None:
+                depth[some.masks] = np.nan
+            return depth
+
+        self._maps.follow(views)
+        again = 0 if self.context.late else AGAIN
+        maps = self._maps.of(views, unmasked, again if views.provisional else None)
+        self._report(len(maps), float(np.mean([one.known_share for one in maps])))
+        zooms = views.intrinsics[:, 0, 0] / [one.focal_px for one in maps]
+        anchors = [some.divided(zoom) for some, zoom in zip(anchors_of(views), zooms, strict=True)]
+        factors = zooms * units_per_m(views, [one.values for one in maps], anchors, self, **RIG)
+        before = np.array([self._factors.get(one, np.nan) for one in maps])
+        factors = np.where(np.abs(factors / before - 1) < SAME_SCALE, before, factors)
+        self._factors = dict(zip(maps, factors.tolist(), strict=True))
+        return self._stack.of(list(self._factors.items()), lambda row: row[0].values * row[1])
+
+    def _meters(self, views: Views) -> Map:
+        """Return the depth of each pair in meters, [K, H, W]."""
         right, baseline_m = self._pairs(views)
         disparity = np.zeros(views.images.shape[:3], np.float32)
         found = self._by_flow(views, right) if self._learned else self._by_sgbm(views, right)
@@ -153,15 +207,24 @@ class Model(Stage[Config]):
         if self.config.max_depth_m is not None:
             with np.errstate(invalid="ignore"):
                 depth[depth > self.config.max_depth_m] = np.nan
-        known = np.count_nonzero(np.isfinite(depth))
-        self.measure("depth_known_share", known / depth.size)
-        if not known:
+        return depth
+
+    def _report(self, count: int, known_share: float) -> None:
+        """Warn about pairs that are not rectified; reject those without any depth."""
+        if (vertical_px := self._vertical_px) is not None:
+            self.measure("vertical_residual_px", vertical_px)
+        if vertical_px is not None and vertical_px > UNRECTIFIED_PX:
+            self.warn(
+                f"the stereo pairs are not rectified: points are {vertical_px:.1f} px higher or "
+                "lower in the right view (median), and should be in the same row; rectify them "
+                "first, for example with cv2.stereoRectify"
+            )
+        self.measure("depth_known_share", known_share)
+        if not known_share:
             raise PartNotMade(
                 f"nothing in the left views was matched in the right ones, in any of "
-                f"{len(depth)} pairs; check that they are rectified, and decode.stereo"
+                f"{count} pairs; check that they are rectified, and decode.stereo"
             )
-        see = "depth.baseline_m, and whether the pairs are rectified"
-        return DepthMaps(depth=in_units_of(views, depth, self, what="the stereo rig", see=see))
 
     def _pairs(self, views: Views) -> tuple[npt.NDArray[np.uint8], float]:
         """Return the right views and the baseline, or raise with what is missing."""
@@ -189,7 +252,10 @@ class Model(Stage[Config]):
 
     def _by_sgbm(self, views: Views, right: npt.NDArray[np.uint8]) -> Iterator[Map]:
         rows, columns = views.images.shape[1:3]
-        size = working_size(columns, rows, self.config.working_side)
+        side = self.config.working_side
+        if views.provisional and self.context.late:
+            side = min(side, QUICK_SIDE_PX)
+        size = working_size(columns, rows, side)
         share = size[0] / columns
         most_px = self._range_px(views, self._look(views, right))
         self.measure("max_disparity_px", most_px)
@@ -206,11 +272,12 @@ class Model(Stage[Config]):
         """Match features in some pairs; check that rows agree and views are not swapped."""
         count = min(SAMPLED, len(right))
         rows = np.unique(np.linspace(0, len(right) - 1, count).round().astype(int))
-        moves = [matched_moves(views.images[k], right[k]) for k in rows]
-        every = np.concatenate(moves)
+        side_px = QUICK_SIDE_PX if views.provisional else LONGEST_SIDE_PX
+        self._moves.extend(matched_moves(views.images[k], right[k], side_px) for k in rows)
+        every = np.concatenate(self._moves)
         if len(every) >= LEAST_MATCHES:
             self._judge(float(np.median(np.abs(every[:, 1]))), float(-np.median(every[:, 0])))
-        return [move for move in moves if len(move) >= LEAST_MATCHES]
+        return [move for move in self._moves if len(move) >= LEAST_MATCHES][-max(count, LATEST) :]
 
     def _range_px(self, views: Views, moves: list[npt.NDArray[np.float64]]) -> float:
         """Return the largest disparity to search."""
@@ -258,18 +325,12 @@ class Model(Stage[Config]):
         return motion.flow[0], motion.confidence[0]
 
     def _judge(self, vertical_px: float, sideways_px: float) -> None:
-        """Warn about pairs that are not rectified; reject pairs with swapped views."""
-        self.measure("vertical_residual_px", vertical_px)
+        """Note how well the pairs are rectified; reject pairs with swapped views."""
+        self._vertical_px = vertical_px
         if sideways_px < -UNRECTIFIED_PX:
             raise PartNotMade(
                 f"the left and right views are swapped: points are {-sideways_px:.1f} px farther "
                 "right in the right view (median); swap them, or rectify the pairs again"
-            )
-        if vertical_px > UNRECTIFIED_PX:
-            self.warn(
-                f"the stereo pairs are not rectified: points are {vertical_px:.1f} px higher or "
-                "lower in the right view (median), and should be in the same row; rectify them "
-                "first, for example with cv2.stereoRectify"
             )
 
 

@@ -7,6 +7,9 @@ default the depth of `multiview` is kept where it is known, and the network fill
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import ClassVar, Literal
 
 import cv2
@@ -28,8 +31,10 @@ from stages._networks.checkpoints import (
 from stages._networks.learned_stage import LearnedStage
 from stages.depth._align import LEAST_POINTS, Alignment, Anchors, Kind, align, anchors_of
 from stages.depth._fill import filled
+from stages.depth._growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth, select_views
+from stages.depth._kept_views import ImageMaps
 from stages.depth._networks import network_of
-from stages.depth._photometric_depth import PhotometricDepth, PhotometricOptions
+from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth, PhotometricOptions
 from stages.depth._prompt import prompt_of
 
 __all__ = ["Config", "Model"]
@@ -107,10 +112,24 @@ class Config(LearnedOptions):
     )
 
 
+@dataclass(frozen=True, kw_only=True, slots=True)
+class _Quality:
+    """How the depth of a view was obtained."""
+
+    finite: bool
+    """Whether all of the prediction is."""
+    aligned: bool
+    residual: float
+    borrowed: bool
+    """These two are as in `Alignment`."""
+    known_share: float
+    measured_share: float
+
+
 class Model(LearnedStage[Config]):
     """A network of transformers, aligned and fused."""
 
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     task = TASK
     known = KNOWN
@@ -171,6 +190,9 @@ class Model(LearnedStage[Config]):
                 self.warn,
             ),
         )
+        self._growing, self._predictions = GrowingDepth(self), ImageMaps()
+        self._quality: dict[int, _Quality] = {}
+        """By the number of the frame."""
 
     def process(self, views: Views) -> DepthMaps:
         """Return the depth of each view, NaN where unknown.
@@ -184,35 +206,92 @@ class Model(LearnedStage[Config]):
             raise PartNotMade(
                 f"depth needs images of at least {least} px per side, got {columns}x{rows}"
             )
-        geometry = self._geometry(views) if self.config.fuse == "multiview" else None
-        anchors = _measured(views, geometry)
-        predicted = self._predicted(views, anchors, geometry)
-        made = align(
-            predicted, anchors, self._kind, drift=self.config.drift, seed=self.context.seed
-        )
-        self._report_alignment(made)
-        for k in range(count):
-            own = made.depth(k, predicted[k])
-            predicted[k] = own if geometry is None else filled(geometry[k], own)
-        if views.masks is not None:
-            predicted[views.masks] = np.nan
-        known = np.count_nonzero(np.isfinite(predicted))
-        self.measure("depth_known_share", known / predicted.size)
-        if geometry is not None:
-            measured = np.count_nonzero(np.isfinite(geometry))
-            self.measure("depth_filled_share", (known - measured) / predicted.size)
-        return DepthMaps(depth=predicted)
+        if views.incremental:
+            self._predictions.follow(views)
+            depth = self._growing.update(views, late=self.context.late)
+        else:
+            geometry = self._geometry(views) if self.config.fuse == "multiview" else None
+            anchors = _measured(views, geometry)
+            depth = self._predicted(views, anchors, geometry)
+            self._fuse(views, depth, geometry, self._aligned(depth, anchors), range(count))
+        self._quality = {i: self._quality[i] for i in views.index.tolist() if i in self._quality}
+        if self._quality:
+            self._report(list(self._quality.values()))
+        return DepthMaps(depth=depth)
 
-    def _geometry(self, views: Views) -> Map | None:
-        """Return the depth of `multiview`, float32 [K, H, W], or None if impossible."""
-        measured = PhotometricDepth(
-            PhotometricOptions(),
+    def depth_of(self, views: Views, rows: Sequence[int], known: dict[int, Estimates]) -> Map:
+        """Return the depth of some views of a growing place; see `PhotometricDepth.depth_of`."""
+        geometry = None
+        if self.config.fuse == "multiview":
+            quick = self._estimator(PhotometricOptions(neighbors=QUICK_NEIGHBORS), QUICK)
+            # A turn on the spot is a hole like any other.
+            with suppress(PartNotMade):
+                geometry = quick.depth_of(views, rows, known)
+        some = select_views(views, rows)
+        own = _measured(some, geometry)
+
+        def predict(new: list[int]) -> Map:
+            measured = None if geometry is None else geometry[new]
+            return self._predicted(select_views(some, new), [own[n] for n in new], measured)
+
+        depth = np.stack([one.values for one in self._predictions.of(some, predict)])
+        # The views beside them make their fits more certain.
+        index = views.index.tolist()
+        around = [row for row, i in enumerate(index) if i in self._predictions]
+        anchors, at = anchors_of(views, around), [around.index(row) for row in rows]
+        for k, points in zip(at, own, strict=True):
+            anchors[k] = points
+        try:
+            made = self._aligned([self._predictions[index[row]].values for row in around], anchors)
+        except PartNotMade:
+            if geometry is None and not self._quality:
+                raise
+            made = None
+        self._fuse(some, depth, geometry, made, at)
+        return depth
+
+    def _aligned(self, predicted: Map | list[Map], anchors: list[Anchors]) -> Alignment:
+        drift, seed = self.config.drift, self.context.seed
+        return align(predicted, anchors, self._kind, drift=drift, seed=seed)
+
+    def _fuse(
+        self,
+        views: Views,
+        maps: Map,
+        geometry: Map | None,
+        made: Alignment | None,
+        rows: Sequence[int],
+    ) -> None:
+        """Replace the predictions `maps` by depth; `rows` are those of the views in `made`."""
+        for n, (depth, k) in enumerate(zip(maps, rows, strict=True)):
+            finite = bool(np.isfinite(depth).all())
+            depth[:] = np.nan if made is None else made.depth(k, depth)
+            if geometry is not None:
+                depth[:] = filled(geometry[n], depth)
+            if views.masks is not None:
+                depth[views.masks[n]] = np.nan
+            self._quality[int(views.index[n])] = _Quality(
+                finite=finite,
+                aligned=made is not None,
+                residual=np.nan if made is None else float(made.residual[k]),
+                borrowed=made is not None and bool(made.borrowed[k]),
+                known_share=float(np.isfinite(depth).mean()),
+                measured_share=0.0 if geometry is None else float(np.isfinite(geometry[n]).mean()),
+            )
+
+    def _estimator(self, options: PhotometricOptions, effort: Effort) -> PhotometricDepth:
+        return PhotometricDepth(
+            options,
+            effort,
             threads=self.context.threads,
             progress=lambda done, total: self.progress(done, 2 * total, "views"),
             measure=lambda name, value: self.measure(f"multiview_{name}", value),
         )
+
+    def _geometry(self, views: Views) -> Map | None:
+        """Return the depth of `multiview`, float32 [K, H, W], or None if impossible."""
         try:
-            return measured.depth(views)
+            return self._estimator(PhotometricOptions(), Effort()).depth(views)
         except PartNotMade as reason:
             self.warn(f"depth comes from the network alone, because multiview failed: {reason}")
             return None
@@ -225,18 +304,9 @@ class Model(LearnedStage[Config]):
             prompts = self._prompts(views, anchors, geometry)
         predicted = np.empty(views.images.shape[:3], np.float32)
         before = 0 if geometry is None else count
-        spoiled = 0
         for k, said in enumerate(self._predictor.maps(views.images, prompts)):
-            finite = np.isfinite(said)
-            spoiled += not finite.all()
-            predicted[k] = np.where(finite, said, np.float32(np.nan))
+            predicted[k] = np.where(np.isfinite(said), said, np.float32(np.nan))
             self.progress(before + k + 1, before + count, "network")
-        if spoiled:
-            self.warn(
-                f"{self.config.checkpoint} predicts non-finite values (NaN or infinity) in "
-                f"{spoiled} of {count} views; their depth stays unknown there"
-                + ("" if self.config.precision == "float32" else "; try depth.precision=float32")
-            )
         return predicted
 
     def _prompts(self, views: Views, anchors: list[Anchors], geometry: Map | None) -> list[Map]:
@@ -261,14 +331,31 @@ class Model(LearnedStage[Config]):
             )
         ]
 
-    def _report_alignment(self, made: Alignment) -> None:
-        borrowed = np.count_nonzero(made.borrowed)
-        if borrowed:
+    def _report(self, views: list[_Quality]) -> None:
+        count, known = len(views), np.mean([one.known_share for one in views])
+        self.measure("depth_known_share", known)
+        if measured := np.mean([one.measured_share for one in views]):
+            self.measure("depth_filled_share", known - measured)
+        if spoiled := sum(not one.finite for one in views):
             self.warn(
-                f"{borrowed} of {len(made.borrowed)} views have fewer than {LEAST_POINTS} points "
+                f"{self.config.checkpoint} predicts non-finite values (NaN or infinity) in "
+                f"{spoiled} of {count} views; their depth stays unknown there"
+                + ("" if self.config.precision == "float32" else "; try depth.precision=float32")
+            )
+        if unused := sum(not one.aligned for one in views):
+            self.warn(
+                f"{self.config.checkpoint} is not used in {unused} of {count} views, whose sparse "
+                "points are too few or contradict it; try another depth.checkpoint"
+            )
+        if borrowed := sum(one.borrowed for one in views):
+            self.warn(
+                f"{borrowed} of {count} views have fewer than {LEAST_POINTS} points "
                 "suitable to scale their depth; they use the scale of their neighbors"
             )
-        residual = float(np.nanmedian(made.residual))
+        residuals = [one.residual for one in views if not np.isnan(one.residual)]
+        if not residuals:
+            return
+        residual = float(np.median(residuals))
         if residual > DOUBTFUL:
             self.warn(
                 f"{self.config.checkpoint} matches the sparse points only to within "
@@ -276,7 +363,7 @@ class Model(LearnedStage[Config]):
                 "depth.checkpoint, or depth.model=multiview"
             )
         self.measure("alignment_residual_share", residual)
-        self.measure("alignment_worst_residual_share", float(np.nanmax(made.residual)))
+        self.measure("alignment_worst_residual_share", max(residuals))
 
 
 def _measured(views: Views, geometry: Map | None) -> list[Anchors]:

@@ -17,17 +17,22 @@ from tests.support.scenes import Truth, alone
 BASELINE_M = 0.12
 
 
+def right_of(left: np.ndarray) -> np.ndarray:
+    """The poses [T, 4, 4] of the right camera of a rig."""
+    right = left.copy()
+    right[:, :3, 3] += BASELINE_M * left[:, :3, 0]
+    return right
+
+
 def stereo_film(steps: Sequence[int] = range(0, 60, 12), seed: int = 1) -> Truth:
     """A sideways move as a rig sees it: frames 2 i and 2 i + 1 are the left and the right view."""
     film = alone("truck-right", seed=seed)
     left = film.T_world_camera[list(steps)]
-    right = left.copy()
-    right[:, :3, 3] += BASELINE_M * left[:, :3, 0]
     rows = np.repeat(list(steps), 2)
     path = replace(
         film.path,
         pts_ns=np.arange(len(rows)) * 100_000_000,
-        T_world_camera=np.stack([left, right], 1).reshape(-1, 4, 4),
+        T_world_camera=np.stack([left, right_of(left)], 1).reshape(-1, 4, 4),
         focal_px=film.path.focal_px[rows],
         labels=(),
     )

@@ -9,7 +9,7 @@ import pytest
 from pipeline.contract import Context, DepthMaps, Metric, Progress, Views
 from pipeline.contract.stage import find, options_of, ports
 from pipeline.errors import PartNotMade
-from stages.depth import _growing_depth, multiview
+from stages.depth import _growing_depth, _kept_views, multiview
 from stages.depth._growing_depth import GrowingDepth, select_views
 from stages.depth._photometric_depth import Estimates, _Matcher
 from tests.support.posed import posed_views
@@ -254,7 +254,7 @@ def test_an_old_view_is_confirmed_by_the_maps_beside_it(
     model = multiview.Model(multiview.Config())
     model.open(Context())
     before = model.process(dataclasses.replace(views, incremental=True)).depth.copy()
-    del model._growing._cameras[int(views.index[3])]
+    model._growing._cameras[int(views.index[3])] = _growing_depth.UNKNOWN
     monkeypatch.setattr(_Matcher, "rough", lambda *_: pytest.fail("a neighbor is matched again"))
     after = model.process(dataclasses.replace(views, incremental=True)).depth
     assert not np.array_equal(after[3], before[3], equal_nan=True)
@@ -273,12 +273,12 @@ def test_a_place_that_was_left_keeps_its_depth(views: Views, last: range) -> Non
 def test_the_depth_of_places_that_were_left_takes_bounded_memory(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_growing_depth, "LEFT_BYTES", 2 * 4 * views.images[0, :, :, 0].size)
+    monkeypatch.setattr(_kept_views, "LEFT_BYTES", 2 * 4 * views.images[0, :, :, 0].size)
     growing = GrowingDepth(Counter())
     for rows in (range(2), range(2, 5), range(5, 8)):
         growing.update(part(views, list(rows), growing=True))
     # The larger of the first two fits.
-    assert [sorted(place) for place in growing._left] == [views.index[2:4].tolist()]
+    assert [sorted(place) for place in growing._left._places] == [views.index[2:4].tolist()]
 
 
 def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> None:
