@@ -20,7 +20,7 @@ from typing import Any
 from pipeline.cluster import key_value
 from pipeline.cluster.connection import Cluster
 from pipeline.cluster.stage_actor import PROGRESS_KEY, actor_classes
-from pipeline.contract import Progress
+from pipeline.contract import Event, Progress, Warn
 from pipeline.scheduling import (
     ObjectsLost,
     StreamInfo,
@@ -172,12 +172,15 @@ class RayBackend:
         except queue.Empty:
             return events
 
-    def progress(self, workers: list[Worker]) -> list[tuple[Worker, str, Progress]]:
-        """Return the latest progress reports of long tasks."""
-        reports: list[tuple[Worker, str, Progress]] = []
+    def progress(self, workers: list[Worker]) -> list[tuple[Worker, str, Event]]:
+        """Return the latest progress of long tasks, and the latest warnings of cameras."""
+        reports: list[tuple[Worker, str, Event]] = []
         for worker in workers:
             row = key_value.get(PROGRESS_KEY + f"{self._cluster.job}:{worker.number}".encode())
-            if row is not None:
+            if row is None:
+                continue
+            reports += [(worker, stage, Warn(text=text)) for stage, text in row.pop("warnings")]
+            if row:
                 reports.append((worker, row.pop("stage"), Progress(**row)))
         return reports
 

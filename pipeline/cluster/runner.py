@@ -20,7 +20,7 @@ from pipeline.cluster.prometheus import Metrics
 from pipeline.cluster.status import StatusReporter
 from pipeline.cluster.stream_run import Outcome, StreamRun
 from pipeline.config import RunConfig
-from pipeline.contract import Progress, Source
+from pipeline.contract import Event, Source
 from pipeline.errors import SourceError
 from pipeline.lifecycle import PreparedRun, prepare
 from pipeline.scheduling import Limits, Scheduler, Worker, WorkerPool
@@ -185,11 +185,8 @@ def _long(scheduler: Scheduler, now: float) -> list[Worker]:
     ]
 
 
-def _forward_progress(
-    reports: list[tuple[Worker, str, Progress]], streams: list[StreamRun]
-) -> None:
+def _forward_progress(reports: list[tuple[Worker, str, Event]], streams: list[StreamRun]) -> None:
     by_number = {stream.dataflow.info.number: stream for stream in streams}
-    for worker, stage, progress in reports:
+    for worker, stage, event in reports:
         if worker.tasks:
-            listener = by_number[worker.tasks[0].stream.number].listener
-            listener.on_progress(stage, progress.done, progress.total, progress.note)
+            by_number[worker.tasks[0].stream.number].on_reported(stage, event)

@@ -10,12 +10,13 @@ import logging
 import os
 import pickle
 import time
+from collections import deque
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from pipeline.cluster import key_value
-from pipeline.contract import Context, Progress
+from pipeline.contract import Context, Progress, Warn
 from pipeline.contract.stage import find
 from pipeline.telemetry import LogSettings, bind, bound, configure, forget_peak, peak_memory_bytes
 from pipeline.worker import (
@@ -37,6 +38,8 @@ LONG_S = 2.0
 """After tasks longer than this, free memory is returned to the system."""
 PROGRESS_KEY = b"reel3d:progress:"
 """Prefix of the keys under which actors report progress in the cluster's key-value store."""
+LATEST_WARNINGS = 8
+"""Number of the warnings of a camera that are kept with the progress."""
 MOST_IDLE_BYTES = 600 << 20
 """An actor that has used more is not reused: not all of its memory is released."""
 
@@ -51,6 +54,7 @@ class StageActor:
         keep_freed()
         self._progress_key = PROGRESS_KEY
         self._reported = 0.0
+        self._warnings = deque[tuple[str, str]](maxlen=LATEST_WARNINGS)
         self._niceness = os.nice(0)
         self._host = StageHost()
 
@@ -76,6 +80,7 @@ class StageActor:
         os.nice(niceness)
         bind(job=name.partition(":")[0])
         self._progress_key = PROGRESS_KEY + name.encode()
+        self._warnings.clear()
         with suppress(Exception):  # The host reports errors of a stage.
             for spec in specs:
                 find(spec.step, spec.model)
@@ -144,13 +149,16 @@ class StageActor:
         finally:
             exit_actor()
 
-    def _report_progress(self, stage: str, event: Progress) -> None:
-        now = time.monotonic()
-        if now - self._reported < PROGRESS_EVERY_S:
+    def _report_progress(self, stage: str, event: Progress | Warn) -> None:
+        now, row = time.monotonic(), dict[str, Any]()
+        if isinstance(event, Warn):
+            self._warnings.append((stage, event.text))
+        elif now - self._reported < PROGRESS_EVERY_S:
             return
+        else:
+            row = {"stage": stage, "done": event.done, "total": event.total, "note": event.note}
         self._reported = now
-        row = {"stage": stage, "done": event.done, "total": event.total, "note": event.note}
-        key_value.put(self._progress_key, row)
+        key_value.put(self._progress_key, {**row, "warnings": list(self._warnings)})
 
 
 def actor_classes() -> tuple[Any, Any]:

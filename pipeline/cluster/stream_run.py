@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import Any
 
 from pipeline.cluster.status import StatusReporter
-from pipeline.contract import Event, Loss, Probe
+from pipeline.contract import Event, Loss, Probe, Progress
 from pipeline.errors import Reel3dError
 from pipeline.lifecycle import (
     PreparedRun,
@@ -30,7 +30,13 @@ from pipeline.scheduling import (
     report_task,
 )
 from pipeline.storage import ClipRecord, Journal, PlannedStage, Snapshots
-from pipeline.telemetry import Meter, ProgressListener, meter_from_dict, peak_memory_bytes
+from pipeline.telemetry import (
+    LiveWarnings,
+    Meter,
+    ProgressListener,
+    meter_from_dict,
+    peak_memory_bytes,
+)
 from pipeline.worker import Opened, mark_location
 
 __all__ = ["Outcome", "StreamRun"]
@@ -53,6 +59,7 @@ class StreamRun(StreamHooks):
     ) -> None:
         self.prepared = prepared
         self.listener = listener
+        self._warnings = LiveWarnings(listener, live=prepared.config.live)
         self.location = mark_location(prepared.folder, prepared.source)
         self._scheduler = scheduler
         self._reporter = reporter
@@ -171,6 +178,16 @@ class StreamRun(StreamHooks):
         for state in self.dataflow.stages:
             if state.name == stage and state.kind in ("clip", "whole_stream"):
                 state.planned.meter.take(event)
+
+    def on_reported(self, stage: str, event: Event) -> None:
+        """Show progress, and what goes wrong with a camera."""
+        if isinstance(event, Progress):
+            self.listener.on_progress(stage, event.done, event.total, event.note)
+        self._warnings.take(stage, event)
+
+    def on_not_yet(self, stage: str, loss: Loss) -> None:
+        """Show why the place of a camera lacks something."""
+        self._warnings.not_yet(stage, loss)
 
     def on_finalized(self, stage: StageState) -> None:
         """Record the end of a stage."""

@@ -32,7 +32,6 @@ from pipeline.contract import (
     Splats,
     Stage,
     Views,
-    Warn,
 )
 from pipeline.contract.places import by_type, context_of_place
 from pipeline.contract.stage import LATE_S, iterate
@@ -52,7 +51,7 @@ from pipeline.local.items import (
 )
 from pipeline.local.prefetch import Prefetch
 from pipeline.storage import PlannedStage, RunFolder
-from pipeline.telemetry import ProgressListener
+from pipeline.telemetry import LiveWarnings, ProgressListener
 from pipeline.worker import (
     ChildProcess,
     EventLog,
@@ -107,6 +106,9 @@ class LocalRunner:
     """Whether the place was ever `BEHIND_S` behind the camera."""
     _finished_at: float = math.inf
     """When the finished place of a camera reached the splats (`time.monotonic`, s)."""
+
+    def __post_init__(self) -> None:
+        self.warnings = LiveWarnings(self.listener, live=self.live)
 
     def run(self) -> None:
         """Run the planned stages; on return every stage has its state and meter.
@@ -260,9 +262,7 @@ class LocalRunner:
         def report(event: Event) -> None:
             if isinstance(event, Progress):
                 self.listener.on_progress(planned.name, event.done, event.total, event.note)
-            if isinstance(event, Warn) and self.live:
-                # It may take days until the stage ends.
-                self.listener.on_warning(planned.name, event.text)
+            self.warnings.take(planned.name, event)
             planned.meter.take(event)
 
         return report
@@ -542,7 +542,9 @@ class _StageRunner:
                     return
             self._take(item, made)
             if self._growing and isinstance(error, PartNotMade):
-                return  # not yet
+                loss = Loss(what=planned.makes_shown, why=str(error))
+                self._runner.warnings.not_yet(planned.name, loss)
+                return
             one_clip = planned.link.stage.scope == "clip" and Frames in item
             verdict = judge_stage(_failure_of(error), planned.name, one_clip=one_clip)
             if verdict.costs == "run":
@@ -552,6 +554,8 @@ class _StageRunner:
             if self._growing:
                 self._start_later(verdict.why)
                 return
+            if planned.link.part == 0:
+                self._runner.warnings.take(planned.name, planned.meter.losses[-1])
             planned.tainted = planned.tainted or verdict.taints
             if verdict.costs == "stage":
                 self._stopped = True

@@ -164,7 +164,13 @@ class StreamHooks:
         """The number of clips is known."""
 
     def on_event(self, stage: str, event: Event) -> None:
-        """A stage reported an event."""
+        """A stage that is shared among streams reported an event."""
+
+    def on_reported(self, stage: str, event: Event) -> None:
+        """Any stage reported an event, or lost clips; it is counted elsewhere."""
+
+    def on_not_yet(self, stage: str, loss: Loss) -> None:
+        """A stage made nothing of a state of a growing place."""
 
     def on_finalized(self, stage: StageState) -> None:
         """A stage has ended."""

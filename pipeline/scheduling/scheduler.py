@@ -393,8 +393,10 @@ class Scheduler:
             for name in planned.keys() & result.meters.keys():
                 planned[name].meter = result.meters[name]
         # Recomputed results were reported the first time.
-        for name, event in () if again or result.meters else result.events:
-            stream.hooks.on_event(name, event)
+        for name, event in () if again else result.events:
+            stream.hooks.on_reported(name, event)
+            if not result.meters:
+                stream.hooks.on_event(name, event)
 
     def _persist(self, stream: Stream, task: Task, outputs: Outputs) -> None:
         """Save messages about the whole stream for `--resume`."""

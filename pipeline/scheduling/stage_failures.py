@@ -65,7 +65,8 @@ class StageFailures:
     ) -> None:
         """Handle an exception of a stage, raised on opening (`task` is None) or during a task."""
         if task is not None and task.kind == "grow" and failure.kind == PartNotMade.__name__:
-            # Not yet.
+            loss = Loss(what=stage.planned.makes_shown, why=failure.text)
+            stream.hooks.on_not_yet(stage.name, loss)
             stream.dataflow.grown(task, {})
             return
         one_clip = task is not None and stage.kind == "clip" and task.kind == "process"
@@ -146,6 +147,7 @@ class StageFailures:
         if not stage.stopped:
             stage.planned.tainted = True
             (stage.planned.meter.losses if stage.finalized else stage.lost).append(loss)
+            stream.hooks.on_reported(stage.name, loss)
         if stage.kind == "stateful":
             stage.poison.add(task.place)
         if stage.kind in ("clip", "stateful") and item.number < FINISH and not again:
@@ -161,6 +163,8 @@ class StageFailures:
         planned.state = state
         planned.tainted = planned.tainted or state == "failed"
         stage.lost.append(Loss(what=planned.makes_shown, why=why, detail=detail))
+        if stream.dataflow.total is None:
+            stream.hooks.on_reported(stage.name, stage.lost[-1])
         pool = stream.pools[stage.index]
         withdraw(self._admission, pool, [stage])
         pool.withdraw(lambda task: task.stage is stage and task.kind == "grow")

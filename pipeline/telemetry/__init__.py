@@ -7,6 +7,7 @@ workers do not load them: import `live_table`, `progress_bar` and `webhook` dire
 
 from pipeline.telemetry.event_follower import EventFollower, Receiver
 from pipeline.telemetry.listener import ProgressListener, RunListener, SilentListener
+from pipeline.telemetry.live_warnings import LiveWarnings
 from pipeline.telemetry.logs import LEVELS, Form, LogSettings, bind, bound, configure
 from pipeline.telemetry.meter import (
     Meter,
@@ -21,6 +22,7 @@ __all__ = [
     "LEVELS",
     "EventFollower",
     "Form",
+    "LiveWarnings",
     "LogSettings",
     "Meter",
     "ProgressListener",

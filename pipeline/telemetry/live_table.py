@@ -50,6 +50,7 @@ class LiveTable:
         self._estimate = Estimate()
         self._at_work: dict[tuple[str, str], str] = {}
         """(stream, stage) to the latest progress of a long call."""
+        self._warned: set[tuple[str, str, str]] = set()
         self._began = self._spoke = time.monotonic()
         # Must come last: it renders the table immediately.
         self._live = Live(
@@ -98,6 +99,12 @@ class LiveTable:
             else:
                 self._at_work.pop((stream, stage), None)
 
+    def warn(self, stream: str, stage: str, text: str) -> None:
+        """Print a warning, once."""
+        if (stream, stage, text) not in self._warned:
+            self._warned.add((stream, stage, text))
+            self._say("[yellow]![/] " + escape(f"{stream}: {stage}: {text}"))
+
     def ended(self, stream: str, stage: str, state: str, meter: Meter) -> None:
         """Print the end of a stage of one stream; failures are always printed."""
         self.progress(stream, stage, "")
@@ -106,7 +113,7 @@ class LiveTable:
         if self._told and not quiet_part and not meter.losses:
             self._say(f"[green]✓[/] {where:<40} {meter.seconds:6.1f} s")
         for warning in meter.warnings:
-            self._say(f"[yellow]![/] {where}: {escape(warning)}")
+            self.warn(stream, stage, warning)
         for loss in meter.losses:
             text = f"{stream}: {stage}: {loss.what} not made: {loss.why}"
             self._say(f"[red]✗[/] {escape(text)}", always=True)
@@ -154,7 +161,8 @@ class StreamProgress:
         self._board.progress(self._name, stage, progress_text)
 
     def on_warning(self, stage: str, text: str) -> None:
-        """Do nothing: it is printed when the stage ends."""
+        """Print a warning, once."""
+        self._board.warn(self._name, stage, text)
 
     def on_stage_end(self, stage: str, state: str, meter: Meter) -> None:
         """Show that a stage has ended."""

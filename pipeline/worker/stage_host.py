@@ -27,6 +27,7 @@ from pipeline.contract import (
     Progress,
     RunSummary,
     Stage,
+    Warn,
 )
 from pipeline.contract.places import by_type, context_of_place
 from pipeline.contract.stage import find, iterate, options_of, ports
@@ -68,8 +69,12 @@ __all__ = ["StageHost"]
 class StageHost:
     """The stages of one worker."""
 
-    def __init__(self, progress: Callable[[str, Progress], None] | None = None) -> None:
-        """Create a host without stages; `progress` receives the progress of long calls."""
+    def __init__(self, progress: Callable[[str, Progress | Warn], None] | None = None) -> None:
+        """Create a host without stages.
+
+        `progress` receives the progress of long calls, and the warnings of a camera: no call
+        returns while that is away.
+        """
         self._progress = progress
         self._stages: dict[str, Stage[Any]] = {}
         self._specs: dict[str, StageSpec] = {}
@@ -399,6 +404,9 @@ class StageHost:
                 if self._progress is not None:
                     self._progress(name, event)
                 return
+            stage = self._stages.get(name)
+            if isinstance(event, Warn) and self._progress is not None and stage and stage.live:
+                self._progress(name, event)
             self._meters[name].take(event)
             self._events.append((name, event))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any, Generic, Protocol, TypeVar
@@ -21,6 +22,13 @@ WARN_DROPPED_SHARE = 0.01
 """Fraction of dropped frames above which a warning is issued."""
 REPORT_EVERY_S = 5.0
 """Interval between metric reports, s; they also serve as a heartbeat while no frames arrive."""
+SLOW_REPORTS = 3
+"""Number of reports in a row with newly dropped frames after which that is a warning; a start
+drops some as well."""
+TOO_SLOW = (
+    "the chain is slower than the camera; take fewer (sample.max_fps) or smaller ones "
+    "(decode.max_side)"
+)
 
 
 class Segmented(Protocol):
@@ -74,6 +82,8 @@ class LiveReader(ABC, Generic[T]):
         """Number of the frame after the last one that was read."""
         self._left = 0
         """Number of frames that still waited when the source was stopped."""
+        self._dropped = deque[int](maxlen=SLOW_REPORTS + 1)
+        """Number of dropped frames at each of the latest reports."""
         if passed is not None:
             feed.resume(passed)
             self._next_index = passed.index
@@ -178,14 +188,15 @@ class LiveReader(ABC, Generic[T]):
         dropped, received = self._feed.queue.dropped - self._left, self._feed.received
         self._report()
         if dropped > WARN_DROPPED_SHARE * received:
-            self._stage.warn(
-                f"{dropped} of {received} frames were dropped: the chain is slower than the "
-                "camera; take fewer (sample.max_fps) or smaller ones (decode.max_side)"
-            )
+            self._stage.warn(f"{dropped} of {received} frames were dropped: {TOO_SLOW}")
 
     def _report_if_due(self) -> None:
         if self._feed.events or time.monotonic() - self._reported_at >= REPORT_EVERY_S:
             self._report()
+            self._dropped.append(self._feed.queue.dropped)
+            if len(set(self._dropped)) > SLOW_REPORTS:
+                self._dropped.clear()
+                self._stage.warn(f"frames are being dropped: {TOO_SLOW}")
 
     def _report(self) -> None:
         """Forward events and metrics; called only from the reading thread."""

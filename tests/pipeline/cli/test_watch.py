@@ -400,3 +400,32 @@ def test_events_do_not_wait_for_the_masks_of_their_clip(
     segment = next(made for made in clips_in(tmp_path / "out") if made["step"] == "segment")
     assert (segment["state"], segment["losses"]) == ("made", [])
     assert segment["items"] > 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["local", "cluster"])
+def test_what_goes_wrong_is_reported_while_the_camera_runs(
+    runner: str, film: Path, tmp_path: Path
+) -> None:
+    words = ["--runner", runner, "--out", "out", "splat.model=none", "report.model=none"]
+    words += ["depth.model=stereo", "embed.model=failing"]
+    path, lines = os.pathsep.join(map(str, (ROOT, MISBEHAVING))), list[str]()
+    with (
+        Loopback(film, loop=True) as server,
+        command(tmp_path, "watch", server.url(), *words, PYTHONPATH=path) as process,
+    ):
+        reader = threading.Thread(target=lines.extend, args=(process.stderr,), daemon=True)
+        reader.start()
+
+        def count(text: str) -> int:
+            return sum(text in line for line in lines)
+
+        until(lambda: count("not made: it has given up"), process)
+        assert count("it has doubts about frame") == 1
+        until(lambda: count("yet: no right views came with the source"), process)
+        server.kill()
+        until(lambda: count("the connection was lost"), process)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(150) == 4
+        reader.join()
+    assert count("the connection was lost") == count("yet: no right views") == 1

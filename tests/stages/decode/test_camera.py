@@ -228,7 +228,10 @@ def test_a_phone_may_be_turned_while_it_films(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_slow_chain_costs_the_oldest_and_each_is_counted(server: Loopback) -> None:
+def test_a_slow_chain_costs_the_oldest_and_each_is_counted(
+    server: Loopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stages.decode._camera.live_reader.REPORT_EVERY_S", 0.3)
     reported = Reported()
     reader = connect(server.url(), reported, for_s=3, buffer_frames=5)
     indices = list[int]()
@@ -236,6 +239,7 @@ def test_a_slow_chain_costs_the_oldest_and_each_is_counted(server: Loopback) -> 
         indices.append(picture.index)
         assert number_of(picture.rgb()) == picture.index % 90
         time.sleep(0.15)
+    assert any(text.startswith("frames are being dropped") for text in reported.warnings)
     reader.close()
     said = figures(reported)
     assert said["received_frames"] > 75, "the camera was held up"
