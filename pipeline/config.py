@@ -154,7 +154,7 @@ def load(
                 + "; --config takes a file"
             )
         tree, name = _read(known[preset]), preset
-    for word in overrides:
+    for word in _models_first(overrides):
         _override(tree, word)
     for step, section in (options or {}).items():
         _check_step(step)
@@ -261,12 +261,25 @@ def _merge(base: Tree, top: Tree) -> Tree:
         below = merged.get(key)
         if not (isinstance(below, dict) and isinstance(value, dict)):
             merged[key] = value
-        elif value.get("model", below.get("model")) != below.get("model"):
+        elif "model" in value and below.get("model") not in (value["model"], "auto"):
             # Options of another model do not apply to this one.
             merged[key] = value
         else:
             merged[key] = _merge(below, value)
     return merged
+
+
+def _models_first(words: Iterable[str]) -> list[str]:
+    """Move the first choice of each model to the front: it would discard the options before it."""
+    first: dict[str, str] = {}
+    others: list[str] = []
+    for word in words:
+        path = word.partition("=")[0]
+        if path.split(".")[1:] == ["model"] and path not in first:
+            first[path] = word
+        else:
+            others.append(word)
+    return [*first.values(), *others]
 
 
 def _override(tree: Tree, word: str) -> None:

@@ -49,6 +49,21 @@ def test_options_of_another_model_do_not_leak() -> None:
     assert config.as_tree()["sample"]["fps"] == 2.5
 
 
+def test_an_option_may_come_before_its_model() -> None:
+    assert resolve("sample.fps=2.5", "sample.model=fps").as_tree()["sample"]["fps"] == 2.5
+    with pytest.raises(UsageError, match="neighbors"):
+        resolve("depth.neighbors=4", "depth.model=given")
+    changed = resolve("sample.model=fps", "sample.fps=2.5", "sample.model=adaptive")
+    assert model_of(changed, "sample") == "adaptive"
+
+
+def test_options_of_the_automatic_decoder_apply_to_a_named_one(tmp_path: Path) -> None:
+    file = tmp_path / "rig.yaml"
+    file.write_text("extends: live\ndecode: {stereo: side_by_side}\n")
+    config = load(file=file, overrides=["decode.model=camera"], uri="film.mp4")
+    assert config.as_tree()["decode"]["stereo"] == "side_by_side"
+
+
 def test_leaving_out_a_step_leaves_out_what_lives_on_it() -> None:
     chain = wire(resolve("pose.model=none").choices)
     assert "depth/multiview" in chain.left_out
