@@ -162,6 +162,7 @@ class StreamRun(StreamHooks):
 
     def on_total(self, count: int) -> None:
         """Record the number of clips."""
+        self._warnings.end()
         if not self._live:
             self._journal.total(count)
 

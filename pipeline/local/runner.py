@@ -298,6 +298,7 @@ class LocalRunner:
         finally:
             self.workers_peak_bytes = max(self.workers_peak_bytes, child.peak_memory_bytes)
             child.close()
+        self.warnings.end()
         if not sample.meter.items:
             raise no_frames(self.source.shown, live=decode.link.stage.live)
         for planned in head:
@@ -554,8 +555,7 @@ class _StageRunner:
             if self._growing:
                 self._start_later(verdict.why)
                 return
-            if planned.link.part == 0:
-                self._runner.warnings.take(planned.name, planned.meter.losses[-1])
+            self._runner.warnings.take(planned.name, planned.meter.losses[-1])
             planned.tainted = planned.tainted or verdict.taints
             if verdict.costs == "stage":
                 self._stopped = True

@@ -163,8 +163,7 @@ class StageFailures:
         planned.state = state
         planned.tainted = planned.tainted or state == "failed"
         stage.lost.append(Loss(what=planned.makes_shown, why=why, detail=detail))
-        if stream.dataflow.total is None:
-            stream.hooks.on_reported(stage.name, stage.lost[-1])
+        stream.hooks.on_reported(stage.name, stage.lost[-1])
         pool = stream.pools[stage.index]
         withdraw(self._admission, pool, [stage])
         pool.withdraw(lambda task: task.stage is stage and task.kind == "grow")

@@ -47,6 +47,10 @@ class LiveWarnings:
         elif isinstance(event, Warn):
             self._unless_repeated(stage, event.text)
 
+    def end(self) -> None:
+        """Note that the camera has stopped; its stages now report as they end."""
+        self._live = False
+
     def not_yet(self, stage: str, loss: Loss) -> None:
         """Note that a stage made nothing of a state of the place, which is usual at first."""
         kind = stage, NUMBER.sub("", loss.why)

@@ -226,6 +226,10 @@ class ChildProcess:
                     )
             kind, value = receive(connection)
             if kind == "message":
+                if len(self._specs) > 1:
+                    # If the child has died since, the next reply shows it.
+                    with suppress(OSError):
+                        send(connection, ("received", None))
                 yield value
             elif kind == "event":
                 stage, event = value
@@ -335,6 +339,9 @@ def _serve(connection: Connection, stopping: _Stopping) -> None:
             elif verb == "process":
                 for message in _process(stages, payload, stopping, snapshots):
                     send(connection, ("message", message))
+                    if len(stages) > 1:
+                        # Clips in shared memory hardly fill the socket, which would hold dozens.
+                        receive(connection)
             else:
                 for message in iterate(stages[-1].finish()):
                     send(connection, ("message", message))

@@ -27,7 +27,7 @@ SLOW_REPORTS = 3
 drops some as well."""
 TOO_SLOW = (
     "the chain is slower than the camera; take fewer (sample.max_fps) or smaller ones "
-    "(decode.max_side)"
+    "(decode.max_side), or faster models"
 )
 
 

@@ -428,4 +428,5 @@ def test_what_goes_wrong_is_reported_while_the_camera_runs(
         process.send_signal(signal.SIGINT)
         assert process.wait(150) == 4
         reader.join()
+    assert count("not made: no right views") == 1
     assert count("the connection was lost") == count("yet: no right views") == 1
