@@ -29,7 +29,9 @@ class Model(Stage[Config]):
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
     def process(self, views: Views) -> None:
-        """Write the model."""
+        """Write the model, once the place is complete."""
+        if views.growing:
+            return
         kept = finite_views(views)
         cameras, camera_of_view = shared_cameras(views, kept)
         tracks = ColmapTracks(views, kept)

@@ -32,11 +32,13 @@ class Model(Stage[Config]):
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
     def process(self, views: Views) -> None:
-        """Write one PNG per view.
+        """Write one PNG per view, once the place is complete.
 
         Raises:
             PartNotMade: The run has no masks.
         """
+        if views.growing:
+            return
         if views.masks is None:
             raise PartNotMade("nothing was masked; set segment.model, such as to moving")
         with publish_folder(self, "masks", "masks") as folder:

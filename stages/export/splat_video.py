@@ -8,7 +8,7 @@ import numpy as np
 import numpy.typing as npt
 from pydantic import Field
 
-from pipeline.contract import Options, Splats, Stage
+from pipeline.contract import Options, Splats, Stage, Views
 from stages._rendering.camera_path import fit_intrinsics, orbit, solid_points, walk
 from stages._rendering.splat_renderer import SplatRenderer
 from stages.export._publish import publish
@@ -33,8 +33,10 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
-    def process(self, splats: Splats) -> None:
-        """Write the video; without Gaussians or cameras there is none."""
+    def process(self, splats: Splats, views: Views | None = None) -> None:
+        """Write the video of a complete place; without Gaussians or cameras there is none."""
+        if views is not None and views.growing:
+            return
         finite = np.isfinite(splats.T_world_camera).all(axis=(1, 2))
         finite &= np.isfinite(splats.intrinsics).all(axis=(1, 2))
         if len(splats.means) == 0 or not finite.any():

@@ -117,6 +117,14 @@ def test_depth_is_exported_once_the_place_is_complete(tmp_path):
         assert results.export(model, tmp_path, [(views, results.depth_maps())]).artifacts
 
 
+@pytest.mark.parametrize("model", ["masks", "colmap_text", "splat_video"])
+def test_slow_formats_wait_until_the_place_is_complete(model, tmp_path):
+    views = results.views(growing=True)
+    views = replace(views, masks=np.zeros(views.images.shape[:3], np.bool_))
+    given = (splat_scenes.scene(5), views) if model == "splat_video" else (views,)
+    assert results.export(model, tmp_path, [given]).artifacts == {}
+
+
 def write_mesh(stage, shade: int, *, growing: bool = True) -> None:
     rgb = np.full((results.HEIGHT * results.WIDTH, 3), shade, np.uint8)
     stage.process(results.points(vertices_rgb=rgb), views=results.views(growing=growing))
