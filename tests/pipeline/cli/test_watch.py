@@ -430,3 +430,26 @@ def test_what_goes_wrong_is_reported_while_the_camera_runs(
         reader.join()
     assert count("not made: no right views") == 1
     assert count("the connection was lost") == count("yet: no right views") == 1
+
+
+@pytest.mark.slow
+def test_a_cluster_reports_a_lost_camera_although_no_clip_follows(
+    film: Path, tmp_path: Path
+) -> None:
+    # Each frame completes a clip, so that none is left over.
+    words = [*UNDERSTAND, "sample.model=fps", "sample.clip_frames=2", "sample.fps=5"]
+    events, lines = tmp_path / "out" / "events.jsonl", list[str]()
+    with (
+        Loopback(film, loop=True) as server,
+        command(
+            tmp_path, "watch", server.url(), "--runner=cluster", "--out=out", *words
+        ) as process,
+    ):
+        reader = threading.Thread(target=lines.extend, args=(process.stderr,), daemon=True)
+        reader.start()
+        until(lambda: events.is_file() and events.read_text().strip(), process)
+        server.kill()
+        until(lambda: "the connection was lost" in "".join(lines), process, 60)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(150) == 0
+        reader.join()
