@@ -33,6 +33,7 @@ class LiveWarnings:
     ) -> None:
         self._listener, self._live, self._clock = listener, live, clock
         self._due: dict[tuple[str, str], float] = {}
+        self._incidents: set[tuple[str, str]] = set()
         self._tries = Counter[tuple[str, str]]()
 
     def take(self, stage: str, event: Event) -> None:
@@ -43,7 +44,9 @@ class LiveWarnings:
             self._unless_repeated(stage, f"{event.what} not made: {event.why}")
         elif isinstance(event, Warn) and (event.lasting or stage.startswith("decode/")):
             # Each of these is an incident of its own, such as a lost connection.
-            self._listener.on_warning(stage, event.text)
+            if (stage, event.text) not in self._incidents:
+                self._incidents.add((stage, event.text))
+                self._listener.on_warning(stage, event.text)
         elif isinstance(event, Warn):
             self._unless_repeated(stage, event.text)
 

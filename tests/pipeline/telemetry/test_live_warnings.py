@@ -24,9 +24,9 @@ def test_a_line_that_only_differs_in_its_numbers_comes_once_a_minute() -> None:
     assert heard.lines[1::2] == ["clip 0 not made: it failed", "clip 60 not made: it failed"]
 
 
-def test_every_incident_gets_a_line() -> None:
+def test_every_incident_gets_one_line() -> None:
     heard = Lines()
-    for second in range(2):
+    for second in (0, 1, 0, 1):
         heard.warnings.take("decode/camera", Warn(text=f"lost at {second} s"))
         heard.warnings.take("pose/odometry", Warn(text=f"bent at {second} s", lasting=True))
     assert len(heard.lines) == 4
