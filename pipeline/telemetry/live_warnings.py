@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
-from collections import Counter
 from collections.abc import Callable
 
 from pipeline.contract import Event, Loss, Warn
@@ -14,8 +14,6 @@ __all__ = ["LiveWarnings"]
 
 REPEAT_S = 60.0
 """Shortest time between two lines of a stage that differ only in their numbers, s."""
-TRIES = 3
-"""Number of states of a place for which a stage gives the same reason until that is reported."""
 NUMBER = re.compile(r"[\d.]+")
 
 
@@ -33,36 +31,28 @@ class LiveWarnings:
     ) -> None:
         self._listener, self._live, self._clock = listener, live, clock
         self._due: dict[tuple[str, str], float] = {}
-        self._incidents: set[tuple[str, str]] = set()
-        self._tries = Counter[tuple[str, str]]()
 
     def take(self, stage: str, event: Event) -> None:
         """Report an event of a stage if it is a warning or a loss."""
-        if not self._live:
-            return
         if isinstance(event, Loss):
-            self._unless_repeated(stage, f"{event.what} not made: {event.why}")
+            text = f"{event.what} not made: {event.why}"
+            self._report(stage, text, NUMBER.sub("", text), REPEAT_S)
         elif isinstance(event, Warn) and (event.lasting or stage.startswith("decode/")):
             # Each of these is an incident of its own, such as a lost connection.
-            if (stage, event.text) not in self._incidents:
-                self._incidents.add((stage, event.text))
-                self._listener.on_warning(stage, event.text)
+            self._report(stage, event.text, event.text, math.inf)
         elif isinstance(event, Warn):
-            self._unless_repeated(stage, event.text)
+            self._report(stage, event.text, NUMBER.sub("", event.text), REPEAT_S)
+
+    def not_yet(self, stage: str, loss: Loss) -> None:
+        """Report once why a stage made nothing of a state of the place: no other may follow."""
+        self._report(stage, f"no {loss.what} yet: {loss.why}", NUMBER.sub("", loss.why), math.inf)
 
     def end(self) -> None:
         """Note that the camera has stopped; its stages now report as they end."""
         self._live = False
 
-    def not_yet(self, stage: str, loss: Loss) -> None:
-        """Note that a stage made nothing of a state of the place, which is usual at first."""
-        kind = stage, NUMBER.sub("", loss.why)
-        self._tries[kind] += 1
-        if self._live and self._tries[kind] == TRIES:
-            self._listener.on_warning(stage, f"no {loss.what} yet: {loss.why}")
-
-    def _unless_repeated(self, stage: str, text: str) -> None:
-        kind, now = (stage, NUMBER.sub("", text)), self._clock()
-        if now >= self._due.get(kind, now):
-            self._due[kind] = now + REPEAT_S
+    def _report(self, stage: str, text: str, kind: str, pause_s: float) -> None:
+        now = self._clock()
+        if self._live and now >= self._due.get((stage, kind), now):
+            self._due[stage, kind] = now + pause_s
             self._listener.on_warning(stage, text)

@@ -32,11 +32,11 @@ def test_every_incident_gets_one_line() -> None:
     assert len(heard.lines) == 4
 
 
-def test_a_reason_for_making_nothing_is_given_once_if_it_stays() -> None:
+def test_a_reason_for_making_nothing_is_given_once() -> None:
     heard = Lines()
     for views in range(5, 15):
         heard.warnings.not_yet("depth/stereo", Loss(what="depth", why=f"{views} pairs are swapped"))
-    assert heard.lines == ["no depth yet: 7 pairs are swapped"]
+    assert heard.lines == ["no depth yet: 5 pairs are swapped"]
 
 
 def test_a_file_reports_when_its_stages_end() -> None:
