@@ -24,7 +24,7 @@ from stages.pose._features import Features
 from stages.pose._fisheye import has_barrel_distortion, is_fisheye, replaces_ordinary
 from stages.pose._focal_length import LIKELY_FOCAL, focal_share, has_diverged
 from stages.pose._lenses import has_zoomed
-from stages.pose._mapping import FOCAL_RATIOS, MIN_ANGLE_DEG, map_incrementally
+from stages.pose._mapping import FOCAL_RATIOS, MIN_ANGLE_DEG, map_beginning
 from stages.pose._matching import Pair
 from stages.pose._parallax import ParallaxEvidence, has_parallax
 from stages.pose._place_model import ENOUGH, PlaceModel
@@ -135,7 +135,7 @@ class Attempts:
 def first_model(
     database: pycolmap.Database, angle_deg: float, seed: int, *, refine_intrinsics: bool
 ) -> PlaceModel | None:
-    """Return the largest model whose initial pair has at least this angle, if there is one.
+    """Return a model whose initial pair has at least this angle if possible, or None.
 
     An unknown focal length is estimated from the initial pair. That fails on a straight way, and
     the one of the database is then the start. Where it diverges, it keeps that value if it is
@@ -144,24 +144,19 @@ def first_model(
     camera = database.read_all_cameras()[-1]
     start = camera.mean_focal_length() / max(camera.width, camera.height)
     mapped = partial(
-        map_incrementally,
-        database,
-        seed=seed,
-        init_min_tri_angle_deg=angle_deg,
-        init_min_num_inliers=INITIAL_INLIERS,
-        registered=lambda: None,
-        refine_distortion=False,
+        map_beginning, database, seed=seed, inliers=INITIAL_INLIERS, angle_deg=angle_deg
     )
     if not (camera.has_prior_focal_length or is_fisheye(camera)):
-        for model in mapped(refine_intrinsics=refine_intrinsics)[:1]:
+        model = mapped(refine_intrinsics=refine_intrinsics, from_guess=False)
+        if model is not None:
             likely = LIKELY_FOCAL[0] <= focal_share(model) <= LIKELY_FOCAL[1]
             if likely and model.num_reg_images() >= FIRST - 1:
                 return PlaceModel(model, model.num_reg_images())
     mapped = partial(mapped, from_guess=True)
-    models = mapped(refine_intrinsics=refine_intrinsics)
-    if models and refine_intrinsics and has_diverged(start, models[0]):
-        models = mapped(refine_intrinsics=False) if start <= LIKELY_FOCAL[1] else []
-    return PlaceModel(models[0], models[0].num_reg_images()) if models else None
+    model = mapped(refine_intrinsics=refine_intrinsics)
+    if model is not None and refine_intrinsics and has_diverged(start, model):
+        model = mapped(refine_intrinsics=False) if start <= LIKELY_FOCAL[1] else None
+    return None if model is None else PlaceModel(model, model.num_reg_images())
 
 
 def repair_beginning(

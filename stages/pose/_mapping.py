@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from itertools import product
 
 import numpy as np
@@ -13,6 +14,7 @@ from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
 from stages.pose._fisheye import is_fisheye
 from stages.pose._focal_length import has_prior, keeps_focal_length
+from stages.pose._initial_pair import initial_pairs
 from stages.pose._matching import Pair
 from stages.pose._near_points import near_points, near_points_of
 
@@ -28,6 +30,7 @@ __all__ = [
     "Mapper",
     "fill_cache",
     "fill_database",
+    "map_beginning",
     "map_globally",
     "map_incrementally",
     "triangulate",
@@ -132,41 +135,77 @@ def map_incrementally(
     init_min_tri_angle_deg: float,
     init_min_num_inliers: int,
     registered: Callable[[], None],
-    refine_distortion: bool = True,
-    from_guess: bool = False,
     keep_prior: bool = True,
 ) -> list[pycolmap.Reconstruction]:
     """Run the incremental mapper and return its models, the largest first.
 
     With `keep_prior`, a prior focal length stays: whether the camera turns is not known yet.
+    """
+    options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
+    options.ba_refine_focal_length &= not (keep_prior and has_prior(database.read_all_cameras()))
+    options.mapper.init_min_tri_angle = init_min_tri_angle_deg
+    options.mapper.init_min_num_inliers = init_min_num_inliers
+    with _with_guesses(database, always=False) as models:
+        pipeline_run = pycolmap.IncrementalPipeline(options, database, models)
+        stages = pycolmap.IncrementalPipelineCallback
+        pipeline_run.add_callback(stages.NEXT_IMAGE_REG_CALLBACK, registered)
+        pipeline_run.run()
+    return _largest_first(models)
+
+
+def map_beginning(
+    database: pycolmap.Database,
+    *,
+    seed: int,
+    refine_intrinsics: bool,
+    inliers: int,
+    angle_deg: float,
+    from_guess: bool,
+) -> pycolmap.Reconstruction | None:
+    """Return a model of a few images, without distortion; None if there is none.
+
+    It begins with the first of `initial_pairs` that leads to one. A prior focal length stays.
     With `from_guess`, the initial pair uses a focal length that is no prior as well. COLMAP would
     estimate one from those two images, which do not determine it if the camera moves straight.
     """
     options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
-    cameras = database.read_all_cameras()
-    options.ba_refine_focal_length &= not (keep_prior and has_prior(cameras))
-    options.ba_refine_extra_params &= refine_distortion
-    options.mapper.init_min_tri_angle = init_min_tri_angle_deg
-    options.mapper.init_min_num_inliers = init_min_num_inliers
-    unknown = [one for one in cameras if not one.has_prior_focal_length]
-    # COLMAP finds no initial pair for a fisheye without a prior.
-    guessed = [one for one in unknown if from_guess or is_fisheye(one)]
+    options.ba_refine_focal_length &= not has_prior(database.read_all_cameras())
+    options.ba_refine_extra_params = False
+    options.mapper.init_min_num_inliers = options.init_num_trials = 1
+    with _with_guesses(database, always=from_guess) as models:
+        for pair, angle in initial_pairs(database, inliers=inliers, angle_deg=angle_deg, seed=seed):
+            options.init_image_id1, options.init_image_id2 = pair
+            # It also limits the first points.
+            options.mapper.init_min_tri_angle = angle
+            pipeline_run = pycolmap.IncrementalPipeline(options, database, models)
+            mapper = pycolmap.IncrementalMapper(pipeline_run.database_cache)
+            pipeline_run.reconstruct(mapper, options.get_mapper(), continue_reconstruction=False)
+            if models.size():
+                return models.get(0)
+    return None
+
+
+@contextmanager
+def _with_guesses(
+    database: pycolmap.Database, *, always: bool
+) -> Generator[pycolmap.ReconstructionManager]:
+    """Let guessed focal lengths count as priors while models are added to the yielded manager.
+
+    Unless `always`, only those of fisheyes, for which COLMAP finds no initial pair otherwise.
+    """
+    unknown = [one for one in database.read_all_cameras() if not one.has_prior_focal_length]
+    guessed = [one for one in unknown if always or is_fisheye(one)]
     for camera in guessed:
         camera.has_prior_focal_length = True
         database.update_camera(camera)
     models = pycolmap.ReconstructionManager()
-    pipeline_run = pycolmap.IncrementalPipeline(options, database, models)
-    stages = pycolmap.IncrementalPipelineCallback
-    pipeline_run.add_callback(stages.NEXT_IMAGE_REG_CALLBACK, registered)
-    pipeline_run.run()
+    yield models
     for camera in guessed:
         camera.has_prior_focal_length = False
         database.update_camera(camera)
-    found = _largest_first(models)
-    for model, camera in product(found, guessed):
+    for model, camera in product(_largest_first(models), guessed):
         if model.exists_camera(camera.camera_id):
             model.cameras[camera.camera_id].has_prior_focal_length = False
-    return found
 
 
 def _incremental_options(
