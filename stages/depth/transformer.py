@@ -32,7 +32,7 @@ from stages._networks.learned_stage import LearnedStage
 from stages.depth._align import LEAST_POINTS, Alignment, Anchors, Kind, align, anchors_of
 from stages.depth._fill import filled
 from stages.depth._growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth, select_views
-from stages.depth._kept_views import ImageMaps
+from stages.depth._kept_views import ImageMaps, LeftPlaces
 from stages.depth._networks import network_of
 from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth, PhotometricOptions
 from stages.depth._prompt import prompt_of
@@ -124,6 +124,8 @@ class _Quality:
     """These two are as in `Alignment`."""
     known_share: float
     measured_share: float
+    map_bytes: int
+    """Size of the depth map, so that both are kept equally long."""
 
 
 class Model(LearnedStage[Config]):
@@ -193,6 +195,7 @@ class Model(LearnedStage[Config]):
         self._growing, self._predictions = GrowingDepth(self), ImageMaps()
         self._quality: dict[int, _Quality] = {}
         """By the number of the frame."""
+        self._left = LeftPlaces[_Quality](lambda one: one.map_bytes)
 
     def process(self, views: Views) -> DepthMaps:
         """Return the depth of each view, NaN where unknown.
@@ -206,6 +209,7 @@ class Model(LearnedStage[Config]):
             raise PartNotMade(
                 f"depth needs images of at least {least} px per side, got {columns}x{rows}"
             )
+        self._quality = self._left.exchange(self._quality, set(views.index.tolist()))
         if views.incremental:
             self._predictions.follow(views)
             depth = self._growing.update(views, late=self.context.late)
@@ -214,7 +218,6 @@ class Model(LearnedStage[Config]):
             anchors = _measured(views, geometry)
             depth = self._predicted(views, anchors, geometry)
             self._fuse(views, depth, geometry, self._aligned(depth, anchors), range(count))
-        self._quality = {i: self._quality[i] for i in views.index.tolist() if i in self._quality}
         if self._quality:
             self._report(list(self._quality.values()))
         return DepthMaps(depth=depth)
@@ -277,6 +280,7 @@ class Model(LearnedStage[Config]):
                 borrowed=made is not None and bool(made.borrowed[k]),
                 known_share=float(np.isfinite(depth).mean()),
                 measured_share=0.0 if geometry is None else float(np.isfinite(geometry[n]).mean()),
+                map_bytes=depth.nbytes,
             )
 
     def _estimator(self, options: PhotometricOptions, effort: Effort) -> PhotometricDepth:

@@ -209,3 +209,18 @@ def test_a_prompted_network_fills_a_growing_place(views: Views, tmp_path: Path) 
     assert np.isfinite(grown.to_the_end(views)).mean() > 0.99
     figures = {event.name: event.value for event in grown.heard if isinstance(event, Metric)}
     assert 0.01 < figures["depth_filled_share"] < 0.3
+
+
+def test_a_network_that_failed_in_a_place_is_reported_after_the_return(
+    views: Views, true: np.ndarray, tmp_path: Path
+) -> None:
+    near = 7 / true
+    near[:2, :4] = np.nan
+    stays, leaves = (predicting(near, views, tmp_path, fuse="none")[0] for _ in range(2))
+    for rows in (range(4), range(5)):
+        leaves.state(views, range(5, 8))
+        assert not leaves.warnings
+        stays.state(views, rows)
+        leaves.state(views, rows)
+        assert "non-finite" in stays.warnings
+        assert leaves.warnings == stays.warnings
