@@ -52,6 +52,8 @@ WIDTH, HEIGHT = 320, 180
 FPS = 4.0
 FINE = 48
 """Moments per frame at which a rolling shutter samples the path."""
+DOUBTS = "not reliable", "does not fit the images"
+"""Words of the warnings about poses, and about a given focal length."""
 
 S = Segment
 PATHS = {
@@ -351,7 +353,7 @@ def doubts(events: list[Event]) -> Iterator[str]:
     for event in events:
         if isinstance(event, Loss):
             yield event.why
-        elif isinstance(event, Warn) and "not reliable" in event.text:
+        elif isinstance(event, Warn) and any(words in event.text for words in DOUBTS):
             yield event.text
 
 
