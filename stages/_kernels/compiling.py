@@ -21,6 +21,9 @@ DEFAULTS: dict[str, Any] = {
     "error_model": "numpy",
     # Without nnan and ninf, which would remove the checks for NaN and infinity.
     "fastmath": {"reassoc", "contract", "arcp", "nsz", "afn"},
+    # A kernel that is called and not inlined exists twice, optimized alone and with its caller. The
+    # run that compiles uses the first and later runs the second, which may round differently.
+    "forceinline": True,
 }
 
 
@@ -34,7 +37,7 @@ def kernel_decorator(
             kernels are recompiled when one of them changes, as with the kernel's own file.
         overloads: Module that defines overloads of functions for numba.
     """
-    beside = tuple(inlined)
+    beside = (Path(__file__), *inlined)
 
     def kernel(**options: Any) -> Callable[[Any], Any]:
         """Return a decorator that compiles a function on its first call, with these options."""

@@ -172,7 +172,7 @@ def _with_margins(voxels, around, least, distance, number, known, behind):
         known[row], behind[row] = seen, negative
 
 
-@kernel(forceinline=True)
+@kernel()
 def _vertex(voxels, origin, size, distance, number, at, axis, vertices, v):
     """Fill row v with the vertex on the edge from a voxel along an axis."""
     to = at + STEP[axis]

@@ -252,3 +252,27 @@ def test_options_are_read_without_numba() -> None:
         "sys.exit('numba' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", read], cwd=ROOT).returncode == 0
+
+
+ALIGNED = """
+import hashlib, cv2, numpy as np, aligning
+rng, count = np.random.default_rng(0), 200
+image = cv2.GaussianBlur(255 * rng.random((64, 64), np.float32), (0, 0), 1.5)
+xy = np.repeat(rng.uniform(16, 48, (count // 2, 2)), 2, axis=0) + rng.normal(0, 0.3, (count, 2))
+rows = np.arange(count)
+found = aligning.align(image[None], 0 * rows, xy, np.tile(np.eye(2), (count, 1, 1)), rows // 2 * 2)
+print(len(aligning._align.stats.cache_hits), hashlib.sha256(np.column_stack(found)).hexdigest())
+"""
+
+
+@pytest.mark.slow
+def test_the_first_run_computes_the_same_as_those_from_the_cache(package: Package) -> None:
+    source = ROOT / "stages" / "pose" / "_patch_alignment.py"
+    (package.path / "aligning.py").write_text(source.read_text())
+    words, environment = [sys.executable, "-c", ALIGNED], {**os.environ, "PYTHONPATH": str(ROOT)}
+    first, second = (
+        subprocess.check_output(words, cwd=package.path, env=environment, text=True).split()
+        for _ in range(2)
+    )
+    assert (first[0], second[0]) == ("0", "1")
+    assert first[1] == second[1]
