@@ -6,6 +6,7 @@ python -m stages._kernels --check   # whether they are compiled for this compute
 
 from __future__ import annotations
 
+import logging
 import sys
 import time
 
@@ -24,6 +25,8 @@ def main() -> int:
     # Not needed for a check, which `reel3d doctor` makes.
     from pipeline.contract.stage import find, models, steps
 
+    # Its warning recommends this command.
+    logging.getLogger("stages._kernels.machine_code").setLevel(logging.ERROR)
     began = time.perf_counter()
     for step in steps():
         for model in models(step):

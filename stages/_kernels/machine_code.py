@@ -25,6 +25,8 @@ from numba.core import caching
 from numba.core.runtime import rtsys
 from numba.np import linalg
 
+from stages._kernels.state import examine
+
 __all__ = ["KernelCache"]
 
 log = logging.getLogger(__name__)
@@ -80,6 +82,7 @@ class KernelCache(caching._Cache):
                 continue
             if found is not None:
                 return found
+        _announce_compiling()
         return None
 
     def save_overload(self, sig: Any, data: Any) -> None:
@@ -105,6 +108,18 @@ class KernelCache(caching._Cache):
         """Remove all entries."""
         for level in self._levels:
             level.flush()
+
+
+@cache
+def _announce_compiling() -> None:
+    """Explain the delay once, unless all kernels were compiled ahead and a rare one is missing."""
+    state, why = examine()
+    if state == "cold":
+        log.warning(
+            "compiling kernels, which delays this run by about a minute (%s); "
+            "`python -m stages._kernels` does it ahead",
+            why,
+        )
 
 
 def _save(level: Any, sig: Any, data: Any) -> None:

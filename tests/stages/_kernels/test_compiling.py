@@ -254,6 +254,17 @@ def test_options_are_read_without_numba() -> None:
     assert subprocess.run([sys.executable, "-c", read], cwd=ROOT).returncode == 0
 
 
+@pytest.mark.parametrize("kind", ["cold", "warm"])
+def test_a_run_that_must_compile_says_so(
+    kind: str, package: Package, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(machine_code, "examine", lambda: (kind, "another CPU"))
+    for _ in range(2):
+        machine_code._announce_compiling.cache_clear()
+        package.call()
+        assert caplog.text.count("about a minute (another CPU)") == (kind == "cold")
+
+
 ALIGNED = """
 import hashlib, cv2, numpy as np, aligning
 rng, count = np.random.default_rng(0), 200
