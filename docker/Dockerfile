@@ -61,7 +61,8 @@ ENV REEL3D_CACHE=/cache \
     NUMBA_CACHE_DIR=/cache/numba \
     RAY_AUTH_MODE=token \
     RAY_ENABLE_UV_RUN_RUNTIME_ENV=0 \
-    RAY_USAGE_STATS_ENABLED=0
+    RAY_USAGE_STATS_ENABLED=0 \
+    RAY_worker_niceness=0
 USER reel3d
 WORKDIR /home/reel3d
 VOLUME ["/runs", "/sources", "/cache"]

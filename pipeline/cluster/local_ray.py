@@ -34,6 +34,8 @@ STARTS = 2
 SETTINGS = {
     # Free released objects immediately.
     "free_objects_batch_size": 1,
+    # With Ray's 15, other programs starve the run, and a growing place cannot precede its splats.
+    "worker_niceness": 0,
     # Nothing reads these here.
     "task_events_report_interval_ms": 0,
     "enable_metrics_collection": False,

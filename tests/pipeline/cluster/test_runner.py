@@ -540,6 +540,13 @@ def test_the_next_run_takes_the_processes_that_rest(cluster: Cluster, tmp_path: 
     assert max(resident) < 250, "what the stage held is not given back"
 
 
+@pytest.mark.slow
+def test_workers_have_the_priority_of_the_command(cluster: Cluster) -> None:
+    import ray
+
+    assert ray.get(ray.remote(num_cpus=0)(lambda: os.nice(0)).remote()) == os.nice(0)
+
+
 SETTINGS = """
 import os, sys, ray
 from pipeline.cluster.connection import joined
