@@ -94,7 +94,7 @@ class Context:
     """The run folder of the stream, for whole-stream stages; a stage must not write anywhere else.
     None if this machine cannot access it, and for stages shared by several streams."""
     grows: bool = False
-    """Whether a later stage takes a place that still grows."""
+    """Whether any stage of the chain takes a place that still grows."""
     share: float = 1.0
     """Part of the stream's budget (such as time) that this place may use; below 1 if a stream shows
     several places."""

@@ -241,7 +241,7 @@ class LocalRunner:
         return Context(
             seed=self.options.seed,
             threads=self.options.threads,
-            grows=any(p.link.stage.grows and p.action == "run" for p in self.planned_stages),
+            grows=self.planned_stages[0].grows,
             folder=self.folder.path,
             scratch=self.folder.scratch(name),
             delay_s=self._delay_s,

@@ -90,8 +90,8 @@ class GrowingPlace:
 
     @property
     def stages(self) -> list[StageState]:
-        """Stages that reconstruct the states; none if the place does not grow."""
-        stages = [stage for part in self._reconstruction for stage in part.stages]
+        """Stages that receive the states; none if the place does not grow."""
+        stages = [stage for part in self._route for stage in part.stages]
         return [stage for stage in stages if not stage.stopped] if grows(stages) else []
 
     @property
@@ -185,6 +185,11 @@ class GrowingPlace:
 
     # ------------------------------------------------------------------------------------------
 
+    @property
+    def _route(self) -> list[_Part]:
+        """Parts that a state passes through."""
+        return self._parts if self.info.live else self._reconstruction
+
     def _part_of(self, task: Task) -> _Part | None:
         return next((part for part in self._parts if part.task is task), None)
 
@@ -231,7 +236,7 @@ class GrowingPlace:
 
     def _after(self, part: _Part) -> list[_Part]:
         """Return the parts that a state reaches after one."""
-        parts = self._parts if self.info.live else self._reconstruction
+        parts = self._route
         return [] if self._ended or part is self._splats else parts[parts.index(part) + 1 :]
 
     def _needed(self, part: _Part) -> set[type]:

@@ -58,7 +58,7 @@ def assign_pools(
     exports = [
         n.planned for n in dataflow.stages if n.kind == "stateful" and n.planned.link.step == EXPORT
     ]
-    last = [PlannedStage(report, "")] if report else []
+    last = [PlannedStage(report, "", grows=planned_stages[0].grows)] if report else []
 
     def sink(some: list[PlannedStage]) -> WorkerPool:
         return WorkerPool(
@@ -89,7 +89,6 @@ def assign_pools(
                 specs=(_spec(stage.planned),),
                 resources=small,
                 threads=1,
-                grows=growing,
                 stream=dataflow.info,
                 deadline_s=options.deadline_s,
             )
@@ -109,7 +108,8 @@ def assign_pools(
                 )
             else:
                 place.name += f", {stage.name}"
-            place.specs += (_spec(stage.planned),) if stage.runs else ()
+            preload = dataflow.info.live and not link.stage.isolated
+            place.specs += (_spec(stage.planned, preload=preload),) if stage.runs else ()
             pools[stage.index] = place
         else:
             pools[stage.index] = _pool(shared, stage, options)
@@ -119,7 +119,7 @@ def assign_pools(
 def _pool(shared: dict[str, WorkerPool], stage: StageState, options: RunOptions) -> WorkerPool:
     link = stage.planned.link
     spec = _spec(stage.planned)
-    key = json.dumps([link.name, spec.options], sort_keys=True)
+    key = json.dumps([link.name, spec.options, spec.grows], sort_keys=True)
     if key not in shared:
         built = link.stage(link.choice.options)
         resources, threads = built.resources, max(1, round(built.resources.cpus))
@@ -142,8 +142,10 @@ def _pool(shared: dict[str, WorkerPool], stage: StageState, options: RunOptions)
     return shared[key]
 
 
-def _spec(planned: PlannedStage) -> StageSpec:
+def _spec(planned: PlannedStage, *, preload: bool = False) -> StageSpec:
     link = planned.link
     options = link.choice.options.model_dump(mode="json")
     makes = slots(link.ports.makes)
-    return StageSpec(link.step, link.choice.model, options, link.name, planned.key, makes)
+    return StageSpec(
+        link.step, link.choice.model, options, link.name, planned.key, makes, planned.grows, preload
+    )

@@ -82,8 +82,6 @@ class WorkerPool:
     """What each worker needs."""
     threads: int
     """Threads that each worker may use."""
-    grows: bool = False
-    """Whether the stages belong to a stream whose place grows (`Context.grows`)."""
     whole: bool = False
     """Whether a task of this shared pool is a whole stream."""
     stream: StreamInfo | None = None
@@ -130,7 +128,7 @@ class WorkerPool:
 
     def context(self, seed: int) -> Context:
         """Return the context of the stages, before their worker knows its run folder."""
-        return Context(seed=seed, threads=self.threads, grows=self.grows)
+        return Context(seed=seed, threads=self.threads)
 
     def enqueue(self, task: Task) -> None:
         """Queue a task."""

@@ -42,6 +42,8 @@ class PlannedStage:
     outdated: bool = False
     """Whether the folder contained its results under another key or an old name."""
     feeders: list[PlannedStage] = field(default_factory=list["PlannedStage"], repr=False)
+    grows: bool = False
+    """See `Context.grows`; also if the poses are those of an earlier run."""
 
     @property
     def name(self) -> str:
@@ -79,6 +81,7 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
     """
     planned_stages: list[PlannedStage] = []
     by_name: dict[str, PlannedStage] = {}
+    grows = any(link.stage.grows for link in chain.links)
     for link in (*chain.head, *chain.body):
         feeders = [by_name[feeder.name] for feeder in chain.feeders(link)]
         identity: list[Any] = [
@@ -91,10 +94,10 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         learned = [identity_of(weights) for weights in link.stage(link.choice.options).weights]
         if learned:
             identity.append(learned)
-        if Keyframes in link.ports.makes and any(other.stage.grows for other in chain.links):
+        if Keyframes in link.ports.makes and grows:
             identity.append("grows")
         key = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
-        planned_stages.append(PlannedStage(link, key, feeders=feeders))
+        planned_stages.append(PlannedStage(link, key, feeders=feeders, grows=grows))
         by_name[link.name] = planned_stages[-1]
     for name in set(folder.entries) - by_name.keys():
         current = current_name(name)

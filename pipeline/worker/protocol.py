@@ -73,6 +73,10 @@ class StageSpec:
     key: str
     slots: int
     """Largest number of large arrays that one call may return."""
+    grows: bool = False
+    """See `Context.grows`."""
+    preload: bool = False
+    """Whether its kernels are loaded when it opens, instead of in its first call."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -123,7 +123,12 @@ class StageHost:
                 stage = find(spec.step, spec.model)(config)
                 self._stages[name], self._specs[name] = stage, spec
                 self._meters[name] = Meter()
-                own = replace(context, report=self._reporter(name), delay_s=lambda: self._delay_s)
+                own = replace(
+                    context,
+                    grows=spec.grows,
+                    report=self._reporter(name),
+                    delay_s=lambda: self._delay_s,
+                )
                 folder = location.run_folder() if location else None
                 if location is not None and folder is not None:
                     own = replace(own, folder=folder.path, scratch=folder.scratch(name))
@@ -135,6 +140,8 @@ class StageHost:
                         self._discard(name)
                 stage.fetch()
                 stage.open(own)
+                if spec.preload:
+                    stage.compile_kernels()
                 if location is not None and spec.step not in ("decode", "sample"):
                     snapshots[name] = self._restore(name, places.get(name, 0))
             if location is not None and specs and specs[0].step == "decode":

@@ -427,9 +427,42 @@ def test_poses_depth_and_surface_of_a_camera_are_made_side_by_side(
     assert "behind the camera" not in caplog.text
 
 
-def test_a_camera_starts_when_the_workers_of_its_place_are_up(tmp_path: Path) -> None:
+@pytest.mark.parametrize("grows", [False, True])
+def test_all_stages_know_whether_the_place_grows_with_either_runner_and_on_resume(
+    grows: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The sampler then measures what corrects a rolling shutter, and depth adds the ground."""
+    heard, begin = set[tuple[str, bool]](), stage.Stage.open
+
+    def noted(self: Any, context: Any) -> None:
+        heard.add((type(self).__module__.split(".")[1], context.grows))
+        begin(self, context)
+
+    def locally(words: tuple[str, ...]) -> None:
+        config = load(file=PRESET, overrides=words, uri=source.uri)
+        run(source, config, tmp_path / "local", SilentListener(), resume=True)
+
+    def scheduled(words: tuple[str, ...]) -> None:
+        FaultyRun([source], tmp_path / "out", None, *words, resume=True).go()
+
+    monkeypatch.setattr(stage.Stage, "open", noted)
+    source = film(tmp_path)
+    for runner in (locally, scheduled):
+        for scale, steps in ((1, {"sample", "pose", "fuse"}), (2, {"fuse"})):
+            heard.clear()
+            runner((*(GROWING if grows else ()), f"fuse.scale={scale}"))
+            assert {step for step, _ in heard} & {"sample", "pose", "fuse"} == steps
+            assert {told for _, told in heard} == {grows}
+
+
+def test_a_camera_starts_when_the_workers_of_its_place_are_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """They would otherwise start one after the other, and take the cores from the decoder."""
-    job = FaultyRun([film(tmp_path, camera=True)], tmp_path / "out", None, *GROWING, live=True)
+    loaded: list[type] = []
+    monkeypatch.setattr(stage.Stage, "compile_kernels", classmethod(loaded.append))
+    words = (*GROWING, "splat.model=scripted", f"splat.calls={tmp_path / 'calls.txt'}")
+    job = FaultyRun([film(tmp_path, camera=True)], tmp_path / "out", None, *words, live=True)
     while not job.streams[0].dataflow.produced:
         job.scheduler.step(2.0)
     up = {
@@ -438,7 +471,14 @@ def test_a_camera_starts_when_the_workers_of_its_place_are_up(tmp_path: Path) ->
         for spec in pool.specs
         if any(worker.state == "ready" for worker in pool.workers)
     }
-    assert {"pose/growing", "depth/scripted", "fuse/scripted", "export/cloud"} < up
+    assert {
+        "pose/growing",
+        "depth/scripted",
+        "fuse/scripted",
+        "splat/scripted",
+        "export/cloud",
+    } < up
+    assert stage.find("depth", "scripted") in loaded
     job.go()
 
 
