@@ -3,9 +3,11 @@
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
+from unittest.mock import Mock
 
 import cv2
 import numpy as np
+import pycolmap
 import pytest
 
 from pipeline.contract import Context, Keyframes, Views
@@ -17,7 +19,7 @@ from stages.pose._cameras import ANY_LENS
 from stages.pose._features import Features
 from stages.pose._front_end import SiftFrontEnd
 from stages.pose._lenses import Lenses
-from stages.pose._mapping import fill_database
+from stages.pose._mapping import fill_database, map_beginning, map_incrementally
 from stages.pose._matching import WITH_FINEST, match_new
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes
@@ -109,6 +111,39 @@ def test_a_first_model_without_an_estimate_has_the_guess_if_that_is_likely(
     if place is not None:
         (camera,) = place.model.cameras.values()
         assert (camera.focal_length, camera.has_prior_focal_length) == (640 * guess, False)
+
+
+@pytest.mark.parametrize(
+    ("step_m", "count", "angle_deg"), [(3.6, 10, 2), (3.6, 10, 16), (0.3, 3, 45)]
+)
+def test_a_first_model_is_that_of_colmap_with_one_estimate_for_each_pair(
+    step_m: float, count: int, angle_deg: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A pair has the first angle, the second must be relaxed, and the third is out of reach."""
+    shown, truth = driven(step_m, count)
+    shown = until(replace(shown, intrinsics=truth.K), 5)
+    features = [Features.none()] * len(shown.index)
+    pairs = match_new(WITH_FINEST, shown, features, shown.index, most=1500, overlap=4)
+    database = fill_database(features, Lenses(ANY_LENS).of(shown), pairs)
+    expected = map_incrementally(
+        database,
+        seed=0,
+        refine_intrinsics=False,
+        init_min_tri_angle_deg=angle_deg,
+        init_min_num_inliers=60,
+        registered=lambda: None,
+    )
+    estimate = Mock(wraps=pycolmap.estimate_two_view_geometry)
+    monkeypatch.setattr(pycolmap, "estimate_two_view_geometry", estimate)
+    model = map_beginning(
+        database, seed=0, refine_intrinsics=False, inliers=60, angle_deg=angle_deg, from_guess=False
+    )
+    assert 0 < estimate.call_count <= len(pairs)
+    assert (model is not None) == bool(expected) == (angle_deg < 45)
+    if model is not None:
+        for image_id in expected[0].reg_image_ids():
+            one, other = (m.image(image_id).projection_center() for m in (model, expected[0]))
+            assert one == pytest.approx(other, abs=1e-6)
 
 
 @pytest.mark.data
