@@ -22,6 +22,9 @@ from pipeline.weights import identity_of
 
 __all__ = ["PlannedStage", "plan"]
 
+GROWING_VERSION = 2
+"""Like `Stage.version`, for all that is made from the keyframes of a place that grows."""
+
 
 @dataclass
 class PlannedStage:
@@ -95,7 +98,7 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         if learned:
             identity.append(learned)
         if Keyframes in link.ports.makes and grows:
-            identity.append("grows")
+            identity.append(["grows", GROWING_VERSION])
         key = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
         planned_stages.append(PlannedStage(link, key, feeders=feeders, grows=grows))
         by_name[link.name] = planned_stages[-1]
