@@ -162,9 +162,10 @@ def map_beginning(
     angle_deg: float,
     from_guess: bool,
 ) -> pycolmap.Reconstruction | None:
-    """Return a model of a few images, without distortion; None if there is none.
+    """Return the largest model of a few images, without distortion; None if there is none.
 
-    It begins with the first of `initial_pairs` that leads to one. A prior focal length stays.
+    Each begins with one of `initial_pairs` whose images are in none yet: after a turn on the spot,
+    the first model may be a poor one. A prior focal length stays.
     With `from_guess`, the initial pair uses a focal length that is no prior as well. COLMAP would
     estimate one from those two images, which do not determine it if the camera moves straight.
     """
@@ -172,17 +173,21 @@ def map_beginning(
     options.ba_refine_focal_length &= not has_prior(database.read_all_cameras())
     options.ba_refine_extra_params = False
     options.mapper.init_min_num_inliers = options.init_num_trials = 1
+    posed: set[int] = set()
     with _with_guesses(database, always=from_guess) as models:
         for pair, angle in initial_pairs(database, inliers=inliers, angle_deg=angle_deg, seed=seed):
+            if not posed.isdisjoint(pair):
+                continue
             options.init_image_id1, options.init_image_id2 = pair
             # It also limits the first points.
             options.mapper.init_min_tri_angle = angle
             pipeline_run = pycolmap.IncrementalPipeline(options, database, models)
             mapper = pycolmap.IncrementalMapper(pipeline_run.database_cache)
             pipeline_run.reconstruct(mapper, options.get_mapper(), continue_reconstruction=False)
-            if models.size():
-                return models.get(0)
-    return None
+            posed = {i for model in _largest_first(models) for i in model.reg_image_ids()}
+            if pipeline_run.database_cache.num_images() - len(posed) < len(pair):
+                break
+    return next(iter(_largest_first(models)), None)
 
 
 @contextmanager

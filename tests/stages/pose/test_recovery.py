@@ -8,15 +8,19 @@ import pycolmap
 import pytest
 
 from pipeline.contract import Event, Loss
-from stages.pose import _growing_models
+from stages.pose import _growing_models, _mapping
+from stages.pose._cameras import ANY_LENS
 from stages.pose._doubts import Doubts
+from stages.pose._features import Features
 from stages.pose._fisheye import is_fisheye
 from stages.pose._growing_models import GrowingModels
+from stages.pose._lenses import Lenses
+from stages.pose._matching import WITH_FINEST, match_new
 from stages.pose._model_arrays import ModelArrays
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, keyframes_of
 from tests.stages.pose.test_zoom import FPS, assert_true, filmed, grown, opened, state, warnings
-from tests.support.scenes import Segment, Truth, compose, film, trajectory_error
+from tests.support.scenes import Segment, Truth, alone, compose, film, trajectory_error
 from tests.support.scenes.misleading import cameras_of, film_of, hall, rolled
 
 
@@ -101,3 +105,22 @@ def test_a_wrong_focal_length_that_is_held_is_reported_at_the_end() -> None:
     events: list[Event] = []
     state(opened(events, refine_intrinsics=False), replace(keyframes_of(truth, 1), intrinsics=K))
     assert any("given focal length" in one.why for one in events if isinstance(one, Loss))
+
+
+@pytest.mark.slow
+def test_a_first_model_that_leaves_images_out_is_followed_by_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """As after a turn on the spot, whose images may give a model of a few points."""
+    rooms = [alone("truck-right", seed=seed).images for seed in (1, 2)]
+    shown = keyframes(np.concatenate([rooms[0][:45:15], rooms[1][:50:10]]))
+    features = [Features.none()] * 8
+    pairs = match_new(WITH_FINEST, shown, features, shown.index, most=500, overlap=4)
+    pairs = [pair for pair in pairs if (pair.i < 3) == (pair.j < 3)]
+    database = _mapping.fill_database(features, Lenses(ANY_LENS).of(shown), pairs)
+    monkeypatch.setattr(_mapping, "initial_pairs", lambda *_, **__: [((1, 3), 1), ((4, 8), 1)])
+    model = _mapping.map_beginning(
+        database, seed=0, refine_intrinsics=False, inliers=60, angle_deg=1, from_guess=True
+    )
+    assert model is not None
+    assert sorted(model.reg_image_ids()) == [4, 5, 6, 7, 8]
