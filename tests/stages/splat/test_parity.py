@@ -156,7 +156,8 @@ def test_what_kernels_inline_is_part_of_their_stamp():
     """numba looks at a kernel's own file alone; a constant of another file would stay stale."""
     folder = Path(rasterize.py_func.__code__.co_filename).parent
     named = ("rasterize.py", "kernels.py", "overloads.py", "projection.py", "binning.py")
-    files = tuple(folder / name for name in named)
+    own, *inlined = (folder / name for name in named)
+    files = own, folder.parent / "_kernels" / "compiling.py", *inlined
     stamps = {level._impl.locator.get_source_stamp() for level in rasterize._cache._levels}
     assert stamps == {_stamp(files)}
     assert _stamp(files[:-1]) not in stamps
