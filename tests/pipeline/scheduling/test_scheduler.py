@@ -432,10 +432,10 @@ def test_all_stages_know_whether_the_place_grows_with_either_runner_and_on_resum
     grows: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The sampler then measures what corrects a rolling shutter, and depth adds the ground."""
-    heard, begin = set[tuple[str, bool]](), stage.Stage.open
+    opened, begin = set[tuple[str, bool]](), stage.Stage.open
 
-    def noted(self: Any, context: Any) -> None:
-        heard.add((type(self).__module__.split(".")[1], context.grows))
+    def record(self: Any, context: Any) -> None:
+        opened.add((type(self).__module__.split(".")[1], context.grows))
         begin(self, context)
 
     def locally(words: tuple[str, ...]) -> None:
@@ -445,14 +445,14 @@ def test_all_stages_know_whether_the_place_grows_with_either_runner_and_on_resum
     def scheduled(words: tuple[str, ...]) -> None:
         FaultyRun([source], tmp_path / "out", None, *words, resume=True).go()
 
-    monkeypatch.setattr(stage.Stage, "open", noted)
+    monkeypatch.setattr(stage.Stage, "open", record)
     source = film(tmp_path)
     for runner in (locally, scheduled):
         for scale, steps in ((1, {"sample", "pose", "fuse"}), (2, {"fuse"})):
-            heard.clear()
+            opened.clear()
             runner((*(GROWING if grows else ()), f"fuse.scale={scale}"))
-            assert {step for step, _ in heard} & {"sample", "pose", "fuse"} == steps
-            assert {told for _, told in heard} == {grows}
+            assert {step for step, _ in opened} & {"sample", "pose", "fuse"} == steps
+            assert {flag for _, flag in opened} == {grows}
 
 
 def test_a_camera_starts_when_the_workers_of_its_place_are_up(
