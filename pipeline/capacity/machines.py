@@ -97,7 +97,7 @@ class Machine:
         """Whether a worker with this claim fits."""
         return (
             self.free_cpus >= claim.cpus - 1e-9
-            and self.free_gpus >= claim.gpus
+            and self.free_gpus >= claim.gpus - 1e-9
             and self.free_memory_bytes >= claim.memory_bytes
         )
 

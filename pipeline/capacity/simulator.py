@@ -12,7 +12,7 @@ import heapq
 import math
 import random
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from pipeline.capacity.cost_model import Costs
@@ -43,6 +43,7 @@ from pipeline.scheduling import (
     may_idle,
     report_task,
     resource_claim,
+    share_gpus,
 )
 from pipeline.storage import PlannedStage
 from pipeline.worker import (
@@ -181,6 +182,7 @@ class Simulation:
         shared: dict[str, WorkerPool] = {}
         self.shared_pools: set[str] = set()
         """Pools shared by all streams."""
+        concurrent = load.streams if load.seconds is None else min(load.streams, self.limits.files)
         for number in range(load.streams):
             planned = [PlannedStage(link, link.name) for link in links]
             name = f"stream{number:04d}"
@@ -192,9 +194,15 @@ class Simulation:
             pools, sink_pool = assign_pools(
                 dataflow, planned, chain.report, options, shared, alone=self._alone
             )
+            share_gpus(pools.values(), streams=concurrent, gpus=self._gpus_for(pools.values()))
             for pool in (*pools.values(), sink_pool):
                 self._check(pool)
             self.scheduler.add(dataflow, hooks, pools, sink_pool)
+
+    def _gpus_for(self, pools: Iterable[WorkerPool]) -> float:
+        """Return the GPUs on which the pools of a stream must fit."""
+        own = any(pool.resources.gpus and pool.kind != "shared" for pool in pools)
+        return self.site.shape.gpus if own and not self.site.shared_folder else self.site.gpus
 
     def _check(self, pool: WorkerPool) -> None:
         """Register a pool, and check that its workers fit on some machine."""
@@ -326,8 +334,8 @@ class Simulation:
             idle = self._take_idle(pool)
             machine = idle.machine if idle else self._room(pool, claim)
             if machine is None:
-                self._waiting.appendleft(worker)
-                return
+                self._waiting.append(worker)
+                continue
             machine.claim(claim)
             desk = _SimulatedWorker(worker, machine, claim)
             if idle is not None:
@@ -358,7 +366,9 @@ class Simulation:
         if pool.kind != "shared":
             # Ray places actors that claim no CPU at random.
             spread = self.site.shared_folder and len(self._machines) > 1
-            return self._random.choice(self._machines) if spread else self._machines[0]
+            allowed = self._machines if spread else self._machines[:1]
+            fit = [machine for machine in allowed if claim.empty or machine.has_room(claim)]
+            return self._random.choice(fit) if spread and fit else next(iter(fit), None)
         fit = [machine for machine in self._machines if machine.has_room(claim)]
         return max(fit, key=lambda m: (m.free_cpus, -m.number), default=None)
 
@@ -466,7 +476,7 @@ class Simulation:
         self.counters.cpu_s[name] += seconds
         if gpu_s:
             self.counters.gpu_s[name] += gpu_s
-            share = max(desk.claim.gpus, 1e-3)
+            share = max(self._gpu_share(desk), 1e-3)
 
             def then() -> None:
                 at = self._virtual + gpu_s / min(1.0, share)
@@ -477,6 +487,15 @@ class Simulation:
                 self._done(desk, result)
 
         self._run(desk, seconds, width, then)
+
+    def _gpu_share(self, desk: _SimulatedWorker) -> float:
+        """Return the GPUs that a call gets: what its stage requests, or less on a busy machine."""
+        requested = sum(
+            other.worker.pool.resources.gpus
+            for other in self._desks.values()
+            if other.machine is desk.machine and other.tasks and not other.ended
+        )
+        return desk.worker.pool.resources.gpus * min(1.0, desk.machine.gpus / max(requested, 1e-9))
 
     def _done(self, desk: _SimulatedWorker, result: TaskResult) -> None:
         task, _, share = desk.tasks.popleft()

@@ -7,7 +7,7 @@ import os
 import re
 import secrets
 import socket
-from collections.abc import Generator
+from collections.abc import Collection, Generator
 from contextlib import contextmanager
 from typing import Any
 
@@ -18,7 +18,7 @@ from pipeline.cluster.local_ray import line_of, own, own_signals
 from pipeline.cluster.ray_internals import loopback, silent_daemons
 from pipeline.errors import UsageError
 from pipeline.native_threads import LIVE_SETTINGS
-from pipeline.scheduling import STORE_SHARE, ResourceClaim, WorkerPool, resource_claim
+from pipeline.scheduling import STORE_SHARE, ResourceClaim, WorkerPool, resource_claim, share_gpus
 from pipeline.worker import RunLocation
 
 __all__ = ["Cluster", "joined"]
@@ -51,6 +51,9 @@ class Cluster:
         self.nodes = len(nodes)
         self.budget_bytes = int(STORE_SHARE * share * there.get("object_store_memory", 1 << 30))
         self._here = ray.get_runtime_context().get_node_id()
+        self._gpus_here: float = sum(
+            node["Resources"].get("GPU", 0.0) for node in nodes if node["NodeID"] == self._here
+        )
         self._largest = max((node["Resources"].get("CPU", 0.0) for node in nodes), default=0.0)
         """CPUs of the largest machine: a worker must fit on one."""
         self._everywhere = len(nodes) <= 1
@@ -75,6 +78,24 @@ class Cluster:
         ]
         self._everywhere = all(ray.get(pending, timeout=60))
 
+    def share_gpus(self, pools: Collection[WorkerPool], *, streams: int, gpus: float) -> None:
+        """Decide what the pools of a stream reserve; see `pipeline.scheduling.share_gpus`.
+
+        Raises:
+            UsageError: A stage needs a GPU and the run folder, and no machine has both.
+        """
+        if self._own and not self.all_gpus:
+            # None will be added. The stage starts and reports it, as with the local runner.
+            return
+        pinned = [pool for pool in pools if pool.resources.gpus and self._is_pinned(pool)]
+        if pinned and not self._gpus_here:
+            raise UsageError(
+                f"{pinned[0].name} needs a GPU and the run folder, but this machine has no GPU and "
+                "not all others can access the folder and the source; put both on a shared disk, "
+                "or start the run on a machine with a GPU"
+            )
+        share_gpus(pools, streams=streams, gpus=min(gpus, self._gpus_here) if pinned else gpus)
+
     def claim(self, pool: WorkerPool) -> ResourceClaim:
         """Return the resources that an actor of a pool reserves."""
         return resource_claim(
@@ -94,12 +115,15 @@ class Cluster:
             options["num_gpus"] = claim.gpus
         if claim.memory_bytes:
             options["memory"] = claim.memory_bytes
-        if pool.kind != "shared":
-            if not self._everywhere:
-                options["scheduling_strategy"] = _on(self._here, soft=False)
-        elif not self._own:
+        if self._is_pinned(pool):
+            options["scheduling_strategy"] = _on(self._here, soft=False)
+        elif pool.kind == "shared" and not self._own:
             options["scheduling_strategy"] = "SPREAD" if self.nodes > 1 else "DEFAULT"
         return options
+
+    def _is_pinned(self, pool: WorkerPool) -> bool:
+        """Return whether the workers of a pool must run on this machine, near the run folder."""
+        return pool.kind != "shared" and not self._everywhere
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -117,6 +118,7 @@ def run_all(
         end_cameras: Set this event to end cameras and start their reconstruction.
 
     Raises:
+        UsageError: A stage can run on none of the machines.
         WorkerDied: Ray itself has failed.
     """
     from pipeline.cluster.ray_backend import RayBackend
@@ -140,11 +142,14 @@ def run_all(
         StreamRun(run, listener, scheduler, priority, reporter)
         for run, listener in zip(runs, listeners, strict=True)
     ]
+    cameras = sum(run.config.live for run in runs)
+    concurrent = cameras + min(len(runs) - cameras, limits.files)
+    share_gpus = partial(cluster.share_gpus, streams=concurrent, gpus=gpus)
     try:
         cluster.look_around([stream.location for stream in streams])
         for stream in streams:
             backend.set_location(stream.dataflow.info, stream.location)
-            stream.begin(shared, alone=len(runs) == 1)
+            stream.begin(shared, share_gpus, alone=len(runs) == 1)
         spoke = 0.0
         with DeferredSignals() as signals:
             while scheduler.busy:

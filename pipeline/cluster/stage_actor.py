@@ -93,7 +93,9 @@ class StageActor:
         if isinstance(reply.outcome, Opened):
             machine = ray.get_runtime_context().get_node_id()
             bind(node=machine[:8])
-            opened = replace(reply.outcome, machine=machine, pid=os.getpid())
+            opened = replace(
+                reply.outcome, machine=machine, pid=os.getpid(), niceness=self._niceness
+            )
             return replace(reply, outcome=opened)
         return reply
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import shutil
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from typing import Any
 
@@ -45,6 +46,9 @@ log = logging.getLogger(__name__)
 
 Outcome = RunResult | Reel3dError
 
+RAY_NICENESS = 15
+"""Default of Ray's `worker_niceness`."""
+
 
 class StreamRun(StreamHooks):
     """One source's run."""
@@ -65,6 +69,7 @@ class StreamRun(StreamHooks):
         self._reporter = reporter
         self._probe: Probe | None = None
         self._peak_bytes = 0
+        self._warned_of_niceness = False
         self._ended: Outcome | None = None
         self._began: set[str] = set()
         self._manifest: dict[str, Any] = {}
@@ -91,11 +96,18 @@ class StreamRun(StreamHooks):
         """Whether the source is a camera; it keeps no journal, since it cannot be decoded again."""
         return self.dataflow.info.live
 
-    def begin(self, shared: dict[str, WorkerPool], *, alone: bool) -> None:
+    def begin(
+        self,
+        shared: dict[str, WorkerPool],
+        share_gpus: Callable[[Collection[WorkerPool]], None],
+        *,
+        alone: bool,
+    ) -> None:
         """Assign pools, fast-forward to the last state of an interrupted run, and start the stream.
 
         Args:
             shared: Pools of earlier streams; missing ones are added.
+            share_gpus: Called with the pools before any of their workers starts.
             alone: Whether this is the only stream of the run.
         """
         self._fast_forward()
@@ -110,6 +122,7 @@ class StreamRun(StreamHooks):
             shared,
             alone=alone,
         )
+        share_gpus(pools.values())
         self._scheduler.add(self.dataflow, self, pools, sink_pool)
 
     def end_camera(self) -> None:
@@ -126,7 +139,15 @@ class StreamRun(StreamHooks):
     # Hooks ------------------------------------------------------------------------------------
 
     def on_opened(self, opened: Opened) -> None:
-        """Record the probe."""
+        """Record the probe, and warn of workers whose priority is too low for a camera."""
+        if self._live and opened.niceness >= RAY_NICENESS and not self._warned_of_niceness:
+            self._warned_of_niceness = True
+            log.warning(
+                "%s: its workers have a niceness of %d, so events and the place may lag; set "
+                "RAY_worker_niceness=0 before `ray start` on each machine",
+                self.prepared.source.name,
+                opened.niceness,
+            )
         if opened.probe is None:
             return
         if self._probe is None:

@@ -24,6 +24,7 @@ from pipeline.scheduling.policy import (
     ResourceClaim,
     may_idle,
     resource_claim,
+    share_gpus,
 )
 from pipeline.scheduling.pools import Worker, WorkerPool
 from pipeline.scheduling.remote_calls import references_of, request_of, result_of, started
@@ -62,5 +63,6 @@ __all__ = [
     "request_of",
     "resource_claim",
     "result_of",
+    "share_gpus",
     "started",
 ]

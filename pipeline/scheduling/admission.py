@@ -191,6 +191,7 @@ def _is_up(stream: Stream) -> bool:
     if stream.dataflow.produced:
         return True
     pools = [stream.pools[n.index] for n in stream.dataflow.early_stages]
+    # Events do not depend on the place, whose GPU may be in use for a long time.
     return not stream.dataflow.info.live or all(
-        any(worker.state == "ready" for worker in pool.workers) for pool in pools
+        pool.ready or (pool.kind == "place" and pool.waits_for_gpu) for pool in pools
     )

@@ -199,3 +199,8 @@ class Limits:
     """Deaths while alone that make a clip count as poison."""
     backlog: int = 2
     """Clips that may wait between two stages."""
+
+    @property
+    def files(self) -> int:
+        """Number of files that run at the same time; cameras all do."""
+        return max(2, round(self.cores))

@@ -113,6 +113,12 @@ def assign_pools(
             pools[stage.index] = place
         else:
             pools[stage.index] = _pool(shared, stage, options)
+    for stage in dataflow.stages[1:]:
+        pool, link = pools[stage.index], stage.planned.link
+        if pool.kind != "shared" and stage.runs:
+            # The stages of one worker take turns.
+            gpus = max(pool.resources.gpus, link.stage(link.choice.options).resources.gpus)
+            pool.resources = replace(small, gpus=gpus)
     return pools, sink_pool
 
 

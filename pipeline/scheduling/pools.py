@@ -20,7 +20,7 @@ from pipeline.contract import Context, Resources
 from pipeline.scheduling.tasks import FINISH, StreamInfo, Task
 from pipeline.worker import StageSpec
 
-__all__ = ["DEPTH", "Worker", "WorkerPool"]
+__all__ = ["DEPTH", "SLOW_START_S", "Worker", "WorkerPool"]
 
 DEPTH = 2
 """Number of tasks that a worker may hold: one runs, and the next has arrived when it ends. A third
@@ -35,6 +35,8 @@ IDLE_S = 10.0
 START_S = 1.0
 """Cost of starting another worker: it is started once that much work is queued, or was done since
 the last start. Otherwise stages of a millisecond would get workers in turn."""
+SLOW_START_S = 30.0
+"""A worker that needs a GPU and has not started after this time probably waits for one."""
 SLACK = 0.1
 """A pool may stay this far below its share of the cores."""
 SMOOTHING = 0.2
@@ -84,6 +86,10 @@ class WorkerPool:
     """Threads that each worker may use."""
     whole: bool = False
     """Whether a task of this shared pool is a whole stream."""
+    gpu_claim: float = 0.0
+    """GPUs that each worker reserves; see `pipeline.scheduling.policy.share_gpus`."""
+    waits_for_gpu: bool = False
+    """Whether it needs a GPU, and none of its workers has started for `SLOW_START_S`."""
     stream: StreamInfo | None = None
     """The stream that it belongs to; None for a shared pool."""
     deadline_s: float | None = None
@@ -125,6 +131,11 @@ class WorkerPool:
     def is_camera(self) -> bool:
         """Whether its worker decodes a live camera."""
         return self.kind == "source" and self.stream is not None and self.stream.live
+
+    @property
+    def ready(self) -> bool:
+        """Whether one of its workers has started."""
+        return any(worker.state == "ready" for worker in self.workers)
 
     def context(self, seed: int) -> Context:
         """Return the context of the stages, before their worker knows its run folder."""
@@ -224,7 +235,7 @@ class WorkerPool:
 
         Args:
             cores: CPUs that this run may use.
-            gpus: GPUs that this run may use.
+            gpus: GPUs that the shared pools of this run may use.
             work: Seconds of work that wait or run, in all pools.
         """
         if self.kind != "shared":

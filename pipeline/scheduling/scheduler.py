@@ -231,7 +231,7 @@ class Scheduler:
         for stream in list(self._queue):
             live = stream.dataflow.info.live
             at_work = sum(not (s.ended or s.dataflow.info.live) for s in self._workers.at_work)
-            if not live and at_work >= max(2, round(self.limits.cores)):
+            if not live and at_work >= self.limits.files:
                 continue
             self._queue.remove(stream)
             self._workers.at_work.append(stream)
@@ -287,7 +287,7 @@ class Scheduler:
         if isinstance(outcome, Opened):
             worker.state, worker.since = "ready", self._workers.backend.now()
             worker.machine = outcome.machine
-            pool.starts_failed = 0
+            pool.starts_failed, pool.waits_for_gpu = 0, False
             if pool.stream is not None:
                 stream = self._workers.stream_of(pool.stream)
                 stream.hooks.on_opened(outcome)

@@ -17,7 +17,7 @@ from pipeline.config import SPLAT_PATIENCE_S
 from pipeline.contract import Splats
 from pipeline.scheduling.admission import Admission
 from pipeline.scheduling.backend import WorkerLost
-from pipeline.scheduling.pools import Worker, WorkerPool
+from pipeline.scheduling.pools import SLOW_START_S, Worker, WorkerPool
 from pipeline.scheduling.stage_failures import StageFailures, withdraw
 from pipeline.scheduling.streams import Stream
 from pipeline.scheduling.tasks import StageState, Task
@@ -205,10 +205,8 @@ class WorkerFailures:
         now = self._workers.backend.now()
         for pool in list(self._workers.pools):
             for worker in list(pool.workers):
-                if worker.state == "starting" and now - worker.started > STARTING_S:
-                    self._workers.backend.kill(worker)
-                    reason = f"it was not up after {STARTING_S:g} s"
-                    self.died(WorkerLost(worker=worker, reason=reason))
+                if worker.state == "starting":
+                    self._watch_start(worker, now - worker.started)
                     continue
                 limit = pool.deadline_of(worker.tasks[0]) if worker.tasks else None
                 if limit is not None and now - worker.since > limit:
@@ -219,6 +217,25 @@ class WorkerFailures:
                     worker.holds_up_since = min(worker.holds_up_since, now)
                     if now - worker.holds_up_since > SPLAT_PATIENCE_S:
                         self._abandon_state(worker)
+
+    def _watch_start(self, worker: Worker, waited_s: float) -> None:
+        """Report a worker that takes long to start, and end one that takes too long."""
+        pool = worker.pool
+        if waited_s > STARTING_S and pool.ready:
+            # The cluster has no room for an additional worker; the stage itself works.
+            self._workers.kill(worker)
+        elif waited_s > STARTING_S:
+            self._workers.backend.kill(worker)
+            self.died(WorkerLost(worker=worker, reason=f"it was not up after {STARTING_S:g} s"))
+        elif waited_s > SLOW_START_S and pool.gpu_claim and not (pool.ready or pool.waits_for_gpu):
+            pool.waits_for_gpu = True
+            log.warning(
+                "%s has not started after %g s: it waits for %g GPUs, or loads its weights; if "
+                "`ray status` shows no free GPU, add one, or lower STEP.gpus in the other runs",
+                pool.name,
+                SLOW_START_S,
+                pool.gpu_claim,
+            )
 
     def _abandon_state(self, worker: Worker) -> None:
         """Replace a worker in the middle of a state of a growing place, without repeating it."""

@@ -23,6 +23,8 @@ class WorkerManager:
         """Streams that have started and not ended."""
         self.work = 0.0
         """Seconds of queued and running work in all pools, at the last review."""
+        self._shared_gpus = limits.gpus
+        """GPUs that the workers of single streams leave, at the last review."""
         self._by_number: dict[int, Stream] = {}
         self._submitted = 0
         self._started = 0
@@ -105,6 +107,12 @@ class WorkerManager:
     def review(self) -> None:
         """Measure the amount of work, and stop workers that have none."""
         self.work = sum(pool.pending_s for pool in self.pools)
+        running = {stream.number for stream in self.at_work}
+        self._shared_gpus = self.limits.gpus - sum(
+            pool.gpu_claim
+            for pool in self.pools
+            if pool.gpu_claim and pool.stream is not None and pool.stream.number in running
+        )
         now = self.backend.now()
         for pool in self.pools:
             if pool.kind == "shared":
@@ -117,7 +125,7 @@ class WorkerManager:
             self._send(*given, now)
         for worker in pool.workers:
             worker.sealed = pool.light and bool(worker.tasks)
-        wanted = pool.desired_size(self.limits.cores, self.limits.gpus, self.work)
+        wanted = pool.desired_size(self.limits.cores, self._shared_gpus, self.work)
         if pool.backlog and now >= pool.backoff_until:
             for _ in range(wanted - len(pool.workers)):
                 self.start(pool)
@@ -201,7 +209,7 @@ class WorkerManager:
 
     def _shrink(self, pool: WorkerPool, now: float) -> None:
         """Stop workers that are idle, or that exceed the current limit of this run."""
-        most = pool.max_size(self.limits.cores, self.limits.gpus)
+        most = pool.max_size(self.limits.cores, self._shared_gpus)
         for worker in sorted(pool.workers, key=lambda w: -len(w.tasks))[most:]:
             worker.draining = True
         for worker in list(pool.workers):

@@ -225,6 +225,8 @@ class Opened:
     machine: str = ""
     """Identifier of the machine that the worker runs on."""
     pid: int = 0
+    niceness: int = 0
+    """Niceness with which the process of the worker was started."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -26,6 +26,7 @@ class Config(TrainingOptions):
         600.0, ge=0, description="stop after this time even if the steps are not done"
     )
     largest_px: int = Field(1600, ge=16, le=8192, description="longer side of training images, px")
+    gpus: float = Field(1.0, gt=0, le=1, description="share of a GPU that one worker takes")
 
 
 class Model(SplatStage[Config]):
@@ -39,7 +40,7 @@ class Model(SplatStage[Config]):
     @property
     def resources(self) -> Resources:
         """Resources of one worker."""
-        return Resources(cpus=1, gpus=1, memory_bytes=4_000_000_000)
+        return Resources(cpus=1, gpus=self.config.gpus, memory_bytes=4_000_000_000)
 
     def backend(self, context: Context) -> RenderBackend:
         """Return the CUDA backend.

@@ -60,6 +60,8 @@ class Faults:
     """(stage, clip): what the stage needs of it is lost whenever it is made."""
     slow: dict[str, float] = field(default_factory=dict[str, float])
     """Seconds that a stage's calls take."""
+    room: dict[str, int] = field(default_factory=dict[str, int])
+    """Number of the workers of a pool that fit on the cluster; further ones wait."""
 
 
 class Ref:
@@ -118,6 +120,10 @@ class FaultyBackend:
 
         def up() -> WorkerEvent | None:
             if not process.alive:
+                return None
+            running = sum(other.state == "ready" for other in pool.workers)
+            if running == self.faults.room.get(pool.name):
+                self._later(1.0, up)
                 return None
             if self._chance(self.faults.fails_to_start):
                 self._end(process)

@@ -287,6 +287,24 @@ def test_a_worker_that_fits_on_no_machine_is_told_at_once() -> None:
         Simulation(wire(config.choices), config.run, requested, site(count=99, cpus=2), made)
 
 
+def test_stages_that_request_more_than_the_gpu_share_it() -> None:
+    words = ["flow.model=raft", "flow.device=cuda", "splat.model=cuda"]
+    config = load(preset="default", overrides=words, uri="film.mp4")
+    chain = wire(config.choices)
+    stages = {choice.name: of(0.1) for choice in config.choices}
+    for link in (*chain.head, *chain.body):
+        makes = {kind.__name__: OutputSize(per_call_bytes=100) for kind in link.ports.makes}
+        at_end = link.step == "keyframe" or link.part > 0
+        stages[link.name] = StageCosts(ends=makes) if at_end else StageCosts(makes=makes)
+    made = costs().model_copy(update={"stages": stages})
+    requested = Workload(streams=3, width=640, height=480, fps=10, seconds=10)
+    machine = ClusterSpec(shape=MachineSpec(1, 2, 1), store_bytes=1e12, network_bytes_s=1e12)
+    simulated = Simulation(chain, config.run, requested, machine, made)
+    simulated.run(until_s=100)
+    assert not simulated.scheduler.busy
+    assert "splat/cuda" in simulated.counters.cpu_s
+
+
 # Costs ----------------------------------------------------------------------------------------
 
 

@@ -21,6 +21,7 @@ import pytest
 
 import pipeline
 from pipeline.cli.main import main
+from pipeline.cluster import connection
 from pipeline.cluster.connection import Cluster, joined
 from pipeline.cluster.liveness import Liveness
 from pipeline.cluster.local_ray import own_signals
@@ -28,7 +29,7 @@ from pipeline.cluster.ray_backend import death_reason
 from pipeline.cluster.stage_actor import StageActor
 from pipeline.config import load, presets
 from pipeline.contract import Context, Source
-from pipeline.errors import SourceError
+from pipeline.errors import SourceError, UsageError
 from pipeline.lifecycle import RunResult
 from pipeline.lifecycle import run as run_source
 from pipeline.scheduling import ResourceClaim, TaskDone, WorkerEvent, WorkerPool
@@ -424,12 +425,61 @@ def test_ctrl_c_waits_for_the_end_of_a_step(
     assert Recorded.last.busy
 
 
-@pytest.mark.slow
-def test_a_machine_is_lost(cluster: Cluster, tmp_path: Path) -> None:
-    """With its workers goes what they made: it is made again, and the result is the same."""
+def add_machine(gpus: int = 0) -> tuple[Any, Any]:
+    """Start a second node; return Ray's handles of all nodes and of the new one."""
     import ray
     from ray._private import worker
     from ray.cluster_utils import Cluster as Nodes
+
+    nodes: Any = Nodes()
+    internals: Any = worker
+    nodes.head_node = internals._global_node
+    nodes.redis_address = ray.get_runtime_context().gcs_address
+    second = nodes.add_node(num_cpus=2, num_gpus=gpus, object_store_memory=STORE_BYTES, wait=False)
+    wait_until(lambda: len([n for n in ray.nodes() if n["Alive"]]) == 2, "it does not come up")
+    return nodes, second
+
+
+ON_GPUS = ("flow.gpus=0.25", "depth.gpus=1", "depth.needs_device=true", "export.summary=none")
+"""Requests as those of `flow/raft` and `splat/cuda`; Ray counts GPUs without using them."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pose", ["scripted", "growing"])
+def test_stages_share_the_gpu_of_another_machine(
+    pose: str, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Flow keeps its worker for a third film, which waits for the depth of the first two."""
+    words = (*ON_GPUS, f"pose.model={pose}", "action.model=none")
+    names = "abc" if pose == "scripted" else "a"
+    wanted = [(film(tmp_path, name, frames=9), tmp_path / name) for name in names]
+    nodes, second = add_machine(gpus=1)
+    try:
+        both = Cluster("two", 1.0, own=False, liveness=cluster.liveness)
+        both.all_cores = 2.0
+        together(both, wanted, *words)
+        both.idle_actors.trim(0)
+        assert {made_of(out)["exit"] for _, out in wanted} == {0}
+        if pose == "growing":
+            monkeypatch.setattr(connection, "_sees", lambda locations: False)
+            with pytest.raises(UsageError, match="depth/scripted needs a GPU and the run folder"):
+                together(both, [(wanted[0][0], tmp_path / "private")], *words)
+    finally:
+        nodes.remove_node(second, allow_graceful=False)
+
+
+@pytest.mark.slow
+def test_a_private_cluster_does_not_wait_for_a_gpu(cluster: Cluster, tmp_path: Path) -> None:
+    if cluster.all_gpus:
+        pytest.skip("this machine has a GPU")
+    source = film(tmp_path, frames=9)
+    together(cluster, [(source, tmp_path / "out")], *ON_GPUS)
+    assert "there is no CUDA device" in str(made_of(tmp_path / "out")["depth/scripted"])
+
+
+@pytest.mark.slow
+def test_a_machine_is_lost(cluster: Cluster, tmp_path: Path) -> None:
+    """With its workers goes what they made: it is made again, and the result is the same."""
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
     class Away(Cluster):
@@ -449,12 +499,7 @@ def test_a_machine_is_lost(cluster: Cluster, tmp_path: Path) -> None:
 
     # Made before there are machines: one of them ends on purpose.
     liveness = Liveness()
-    nodes: Any = Nodes()
-    internals: Any = worker
-    nodes.head_node = internals._global_node
-    nodes.redis_address = ray.get_runtime_context().gcs_address
-    second = nodes.add_node(num_cpus=2, object_store_memory=STORE_BYTES, wait=False)
-    wait_until(lambda: len([n for n in ray.nodes() if n["Alive"]]) == 2, "it does not come up")
+    nodes, second = add_machine()
     source = film(tmp_path, frames=61, size=(320, 180))
     words = ("keyframe.model=none", "flow.model=accident", "flow.seconds=0.1")
 

@@ -9,6 +9,7 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -22,10 +23,12 @@ from pipeline.errors import SourceError
 from pipeline.lifecycle import PreparedRun, prepare, release, run
 from pipeline.local import runner as local_runner
 from pipeline.scheduling.backend import Limits
+from pipeline.scheduling.policy import share_gpus
 from pipeline.scheduling.pools import WorkerPool
 from pipeline.scheduling.scheduler import Scheduler
 from pipeline.scheduling.stage_failures import MOST_LOSSES
 from pipeline.telemetry import SilentListener
+from pipeline.worker import Opened
 from pipeline.worker import child_process as worker
 from pipeline.worker import serialization as packing
 from tests.support.faulty_backend import Faults, FaultyBackend, crashes_of
@@ -118,7 +121,7 @@ class FaultyRun:
             stream.dataflow.growing.info = stream.dataflow.info
             self._note_clips(stream, self.shown.setdefault(source.name, []))
             self.backend.set_location(stream.dataflow.info, stream.location)
-            stream.begin(shared, alone=len(sources) == 1)
+            stream.begin(shared, partial(share_gpus, streams=1, gpus=1), alone=len(sources) == 1)
         self.steps = 0
 
     def _note_clips(self, stream: StreamRun, names: list[str]) -> None:
@@ -402,6 +405,49 @@ def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, loc
         assert took[1] < 1.05 * took[0]
         for name in ("clips.txt", "cloud.txt"):
             assert made["artifacts"][name] == expected["artifacts"][name]
+
+
+def test_a_camera_starts_while_its_place_waits_for_a_gpu(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    source, faults = film(tmp_path, camera=True), Faults(room={"depth/scripted": 0})
+    job = FaultyRun([source], tmp_path / "out", faults, *GROWING, "depth.gpus=1", live=True)
+    while job.backend.clock < 100:
+        job.scheduler.step(2.0)
+    assert len(job.shown["film"]) == 8
+    assert caplog.text.count("depth/scripted has not started after 30 s: it waits for 1 GPUs") == 1
+    faults.room.clear()
+    job.go()
+    assert outcome(tmp_path / "out" / "film")["exit"] == 0
+
+
+def test_a_camera_ends_if_its_place_never_gets_a_gpu(tmp_path: Path) -> None:
+    source, faults = film(tmp_path, camera=True), Faults(room={"depth/scripted": 0})
+    FaultyRun([source], tmp_path / "out", faults, *GROWING, "depth.gpus=1", live=True).go()
+    made = outcome(tmp_path / "out" / "film")
+    assert made["exit"] == 4
+    assert "clips.txt" in made["artifacts"]
+    assert "no worker of it comes up" in str(made["stages"]["depth/scripted"])
+
+
+def test_a_stage_continues_without_room_for_more_workers(tmp_path: Path, local: Any) -> None:
+    source = film(tmp_path, frames=61)
+    faults = Faults(room={"flow/scripted": 1}, slow={"flow/scripted": 50.0})
+    job = FaultyRun([source], tmp_path / "out", faults)
+    job.go()
+    assert differences(outcome(tmp_path / "out" / "film"), local(source, ())) == ""
+    assert job.scheduler.deaths == 0
+
+
+@pytest.mark.parametrize(("live", "niceness", "lines"), [(1, 15, 1), (1, 10, 0), (0, 15, 0)])
+def test_the_default_niceness_of_ray_is_reported_for_a_camera(
+    live: int, niceness: int, lines: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    job = FaultyRun([film(tmp_path, frames=3)], tmp_path / "out", live=bool(live))
+    for _ in range(2):
+        job.streams[0].on_opened(Opened(niceness=niceness))
+    job.go()
+    assert caplog.text.count("RAY_worker_niceness=0") == lines
 
 
 def states_of_depth(tmp_path: Path, slow: dict[str, float], *words: str) -> list[list[float]]:

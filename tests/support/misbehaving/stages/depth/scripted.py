@@ -1,19 +1,29 @@
 """Depth out of the colors."""
 
+import os
 from pathlib import Path
 
-from pipeline.contract import DepthMaps, Options, Stage, Views
+from pipeline.contract import DepthMaps, Options, Resources, Stage, Views
 from pipeline.errors import PartNotMade
 
 
 class Config(Options):
     least_views: int = 0
+    gpus: float = 0.0
+    needs_device: bool = False
+    """Whether it fails unless Ray has assigned a GPU to its process."""
     calls: str = ""
     """File that gets a line for each state of a growing place: its views and `Context.delay_s`."""
 
 
 class Model(Stage[Config]):
+    @property
+    def resources(self) -> Resources:
+        return Resources(gpus=self.config.gpus)
+
     def process(self, views: Views) -> DepthMaps:
+        if self.config.needs_device and not os.environ.get("CUDA_VISIBLE_DEVICES"):
+            raise PartNotMade("there is no CUDA device")
         if len(views.images) < self.config.least_views:
             raise PartNotMade(f"only {len(views.images)} views")
         if self.config.calls and views.growing:

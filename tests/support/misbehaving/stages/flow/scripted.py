@@ -19,12 +19,13 @@ class Config(Options):
     times: int = Field(1000, description="how often it does it, in all workers together")
     log: str = Field("", description="folder where calls are noted")
     seconds: float = 0.0
+    gpus: float = 0.0
 
 
 class Model(Stage[Config]):
     @property
     def resources(self) -> Resources:
-        return Resources(cpus=1.0)
+        return Resources(cpus=1.0, gpus=self.config.gpus)
 
     def process(self, frames: Frames) -> Motion:
         config = self.config
