@@ -126,10 +126,12 @@ class RayBackend:
         slots = slots_of(task.stage.planned.link.ports.makes) if makes else 0
         request = request_of(task, self._locations[task.stream.number])
         call = _InFlightCall(task, request, slots, references_of(task))
-        if worker.pool.light:
+        if worker.pool.light and task.batchable:
             self._light.setdefault(worker, []).append(call)
-        else:
-            self._post(worker, [call])
+            return
+        if earlier := self._light.pop(worker, None):
+            self._post(worker, earlier)
+        self._post(worker, [call])
 
     def stop(self, worker: Worker) -> None:
         """Close the stages; the actor is then kept for reuse, or exits."""
@@ -220,7 +222,7 @@ class RayBackend:
         cause = getattr(error, "cause", None)
         lost = (exceptions.ObjectLostError, exceptions.ReferenceCountingAssertionError)
         if calls and (isinstance(error, lost) or isinstance(cause, lost)):
-            return [ObjectsLost(worker=worker, task=call.task) for call in calls]
+            return [ObjectsLost(worker=worker, tasks=tuple(call.task for call in calls))]
         if isinstance(error, exceptions.OutOfMemoryError):
             reason = "the machine ran out of memory"
             return [WorkerLost(worker=worker, reason=reason, out_of_memory=True)]

@@ -78,10 +78,11 @@ class TaskDone:
 
 @dataclass(frozen=True, kw_only=True)
 class ObjectsLost:
-    """The arguments of a task are no longer in the object store; it did not run."""
+    """Arguments are no longer in the object store."""
 
     worker: Worker
-    task: Task
+    tasks: tuple[Task, ...]
+    """Tasks that were sent together. None of them ran, and any of them may be the cause."""
 
 
 @dataclass(frozen=True, kw_only=True)

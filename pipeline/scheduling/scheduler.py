@@ -33,7 +33,7 @@ from pipeline.scheduling.backend import (
 from pipeline.scheduling.dataflow import Dataflow
 from pipeline.scheduling.decisions import Decision, Ready, Release, Restart, Skipped
 from pipeline.scheduling.object_store_budget import ObjectStoreBudget
-from pipeline.scheduling.pools import WorkerPool
+from pipeline.scheduling.pools import Worker, WorkerPool
 from pipeline.scheduling.stage_failures import StageFailures
 from pipeline.scheduling.streams import Stream
 from pipeline.scheduling.tasks import Outputs, StreamInfo, Task
@@ -266,20 +266,27 @@ class Scheduler:
                 self._started(event)
             case WorkerLost():
                 self._worker_failures.died(event)
-            case TaskDone() | ObjectsLost():
-                now = self._workers.backend.now()
-                worker.tasks.remove(event.task)
-                worker.busy_s += now - worker.since
-                worker.since, worker.exclusive = now, False
-                stream = self._workers.stream_of(event.task.stream)
-                self._workers.touch(stream)
-                if stream.ended:
-                    return
-                if isinstance(event, ObjectsLost):
-                    self._stage_failures.objects_lost(stream, event.task)
-                    return
-                worker.pool.record_duration(event.result.seconds, event.result.stored_s)
-                self._task_done(stream, event.task, event.result)
+            case ObjectsLost():
+                # All at once: the first may restart the worker, whose later events are ignored.
+                for task in event.tasks:
+                    if stream := self._returned(worker, task):
+                        self._stage_failures.objects_lost(stream, task)
+            case TaskDone():
+                if stream := self._returned(worker, event.task):
+                    worker.pool.record_duration(event.result.seconds, event.result.stored_s)
+                    self._task_done(stream, event.task, event.result)
+
+    def _returned(self, worker: Worker, task: Task) -> Stream | None:
+        """Take a task back from its worker; return its stream, unless that has ended."""
+        if worker.state == "stopped":
+            return None
+        now = self._workers.backend.now()
+        worker.tasks.remove(task)
+        worker.busy_s += now - worker.since
+        worker.since, worker.exclusive = now, False
+        stream = self._workers.stream_of(task.stream)
+        self._workers.touch(stream)
+        return None if stream.ended else stream
 
     def _started(self, event: WorkerStarted) -> None:
         worker, outcome = event.worker, event.outcome

@@ -189,6 +189,16 @@ class Task:
     """Position in the order of submission."""
 
     @property
+    def batchable(self) -> bool:
+        """Whether it may be sent with other tasks, with which it fails if an object is lost.
+
+        After such a failure it is sent alone, so that only its own losses count against it.
+        """
+        if self.item is None:
+            return self.kind == "next_clip"
+        return (self.stage.index, self.kind) not in self.item.losses
+
+    @property
     def where(self) -> str:
         """Name of the clip or part of the stream, for messages."""
         return self.item.name if self.item is not None else self.stream.name

@@ -247,7 +247,15 @@ class FaultyBackend:
         if lost or always:
             self.missed[missed] += 1
             self.bereft.add(task.item)
-            event = ObjectsLost(worker=process.worker, task=task)
+            batch = [task]
+            # The tasks that were sent with it fail too.
+            while process.tasks and task.batchable and process.tasks[0].batchable:
+                if always or self.random.random() < 0.5:
+                    break
+                batch.append(other := process.tasks.pop(0))
+                self.missed[other.item, other.stage.index, other.kind] += 1
+                self.bereft.add(other.item)
+            event = ObjectsLost(worker=process.worker, tasks=tuple(batch))
         else:
             result = self._carry_out(process, task)
             event = TaskDone(worker=process.worker, task=task, result=result)

@@ -21,7 +21,7 @@ import pytest
 
 import pipeline
 from pipeline.cli.main import main
-from pipeline.cluster import connection
+from pipeline.cluster import connection, ray_backend
 from pipeline.cluster.connection import Cluster, joined
 from pipeline.cluster.liveness import Liveness
 from pipeline.cluster.local_ray import own_signals
@@ -32,7 +32,14 @@ from pipeline.contract import Context, Source
 from pipeline.errors import SourceError, UsageError
 from pipeline.lifecycle import RunResult
 from pipeline.lifecycle import run as run_source
-from pipeline.scheduling import ResourceClaim, TaskDone, WorkerEvent, WorkerPool
+from pipeline.scheduling import (
+    ResourceClaim,
+    Task,
+    TaskDone,
+    WorkerEvent,
+    WorkerPool,
+    references_of,
+)
 from pipeline.telemetry import LogSettings, SilentListener
 from pipeline.worker import StageSpec
 from stages._formats.ply_reader import read_ply
@@ -423,6 +430,41 @@ def test_ctrl_c_waits_for_the_end_of_a_step(
         signal.signal(signal.SIGINT, before)
     assert bool(went_on) != at_once
     assert Recorded.last.busy
+
+
+@pytest.mark.slow
+def test_one_lost_clip_in_a_batch_costs_no_other(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Ray fails a whole call for one argument, here that of the last of three clips."""
+    import ray
+    from ray.exceptions import ObjectLostError
+
+    def missing() -> None:
+        raise ObjectLostError("00", None, "")
+
+    assign, lost = WorkerPool.next_assignment, set[str]()
+    remote: Any = ray.remote(num_cpus=0)(missing)
+
+    def all_at_once(pool: WorkerPool) -> Any:
+        clips = [task for *_, task in sorted(pool.waiting) if task.stage.name == "export/clips"]
+        if clips and not lost:
+            if len(clips) < 3:
+                return None
+            lost.add(references_of(clips[2])[0].hex())
+        return assign(pool)
+
+    def arguments(task: Task) -> list[Any]:
+        return [remote.remote() if ref.hex() in lost else ref for ref in references_of(task)]
+
+    monkeypatch.setattr(ray_backend, "references_of", arguments)
+    monkeypatch.setattr(WorkerPool, "light", property(lambda pool: pool.kind == "sink"))
+    monkeypatch.setattr(WorkerPool, "next_assignment", all_at_once)
+    source = film(tmp_path, frames=7, size=(320, 180))
+    words = ("keyframe.model=none", "action.model=none", "export.summary=none")
+    together(cluster, [(source, tmp_path / "out")], *words)
+    assert Recorded.last.made["sample/scripted", "redecode"]
+    assert made_of(tmp_path / "out") == local(source, tmp_path / "here", *words)
 
 
 def add_machine(gpus: int = 0) -> tuple[Any, Any]:

@@ -246,6 +246,10 @@ def test_faults_change_nothing(
     assert job.backend.injected or seed > 1, "nothing went wrong: the test shows nothing"
 
 
+def test_an_exporter_ends_while_another_loses_its_clip(tmp_path: Path, local: Any) -> None:
+    test_faults_change_nothing(15, {"loses": 0.3}, tmp_path, local)
+
+
 def test_events_that_were_taken_from_the_clips_are_not_taken_again(
     tmp_path: Path, local: Any
 ) -> None:
