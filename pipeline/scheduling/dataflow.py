@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pipeline.contract import Actions, Tracks
 from pipeline.scheduling.decisions import Release, Restart
+from pipeline.scheduling.growing_place import grows
 from pipeline.scheduling.stream_graph import StreamGraph, forget_missing
 from pipeline.scheduling.tasks import FINISH, Outputs, StageState, Task, WorkItem
 
@@ -104,6 +105,9 @@ class Dataflow(StreamGraph):
                 return
             arguments = self._gather(taken, item)
             if arguments is not None:
+                if stage.kind == "whole_stream" and grows(self.stages):
+                    # Its first call with the finished place has changed its state.
+                    self.decisions.append(Restart(self.info, stage))
                 self._queue(stage, item, arguments, item.number)
 
     def _recomputed(self, stage: StageState, item: WorkItem, outputs: Outputs) -> None:

@@ -26,7 +26,7 @@ class Release:
 
 @dataclass(frozen=True)
 class Restart:
-    """A stateful stage needs a new worker, which continues from its last snapshot."""
+    """A stage with a state needs a new worker, which continues from its last snapshot."""
 
     stream: StreamInfo
     stage: StageState

@@ -137,6 +137,11 @@ class GrowingPlace:
             part.state.archived |= outcome.archived
             part.seconds += seconds
 
+    def is_archived(self, task: Task) -> bool:
+        """Return whether no later state can replace that of a task."""
+        part = self._part_of(task)
+        return part is not None and part is not self._splats and part.state.archived
+
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
         part = self._part_of(task)

@@ -45,7 +45,7 @@ class StageFailures:
     def objects_lost(self, stream: Stream, task: Task) -> None:
         """Handle arguments that are no longer in the object store."""
         if task.kind == "grow":
-            stream.dataflow.grown(task, None)
+            self._state_lost(stream, task)
             return
         item = task.item
         assert item is not None
@@ -59,6 +59,17 @@ class StageFailures:
             stream.dataflow.lost_before_persisted(task)
         else:
             stream.dataflow.lost(task)
+
+    def _state_lost(self, stream: Stream, task: Task) -> None:
+        """Skip a state of a growing place; it cannot be computed again."""
+        stage, why = task.stage, "a state of the place was lost in the object store"
+        if stream.dataflow.growing.is_archived(task):
+            stage.planned.tainted = True
+            stage.lost.append(Loss(what="the end of an earlier place", why=why))
+            stream.hooks.on_reported(stage.name, stage.lost[-1])
+        else:
+            log.warning("%s: %s; %s continues with the next one", task.where, why, stage.name)
+        stream.dataflow.grown(task, None)
 
     def failed(
         self, stream: Stream, stage: StageState, task: Task | None, failure: Failure

@@ -163,7 +163,7 @@ class WorkerFailures:
         return stages
 
     def restart(self, stream: Stream, stage: StageState) -> None:
-        """Replace a stateful stage's worker with one that continues from the last snapshot."""
+        """Replace the worker of a stage with one that continues from the last snapshot."""
         pool = stream.pools[stage.index]
         if stage.finalized:
             # Its snapshots were removed when it ended.
@@ -172,6 +172,10 @@ class WorkerFailures:
         for worker in list(pool.workers):
             tasks += worker.tasks
             self._workers.kill(worker)
+        if pool.kind == "place":
+            for task in tasks:
+                self._workers.submit(stream, task)
+            return
         for sent_back in self._send_back(stream, pool, tasks, also=stage):
             stream.dataflow.advance(sent_back)
 
@@ -181,6 +185,9 @@ class WorkerFailures:
             if stream.pools.get(stage.index) is not pool or stage.name not in opened.snapshots:
                 continue
             restored = opened.snapshots[stage.name]
+            if pool.kind == "place" and stage.snapshot and not restored:
+                why = "its snapshot cannot be used, so it starts again from the current keyframes"
+                log.warning("%s: %s", stage.name, why)
             if stage.kind == "stateful" and restored != stage.snapshot and not stage.finalized:
                 # The snapshot was damaged or missing: the stage starts over.
                 withdraw(self._admission, pool, [stage])

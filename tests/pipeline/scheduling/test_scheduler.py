@@ -411,6 +411,46 @@ def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, loc
             assert made["artifacts"][name] == expected["artifacts"][name]
 
 
+@pytest.mark.parametrize("name", ["pose/growing", "depth/scripted", "fuse/scripted"])
+def test_a_finished_place_is_lost_before_it_is_saved(name: str, tmp_path: Path, local: Any) -> None:
+    source, words = film(tmp_path), (*GROWING, "pose.counts=true")
+    job = FaultyRun([source], tmp_path / "out", None, *words)
+    (maker,) = (one for one in job.streams[0].dataflow.stages if one.name == name)
+    while not maker.persisting:
+        job.scheduler.step(2.0)
+    job.backend.lost.update(job.backend.objects)
+    job.go()
+    assert job.backend.done[name, "process", "film: keyframe/scripted"] == 2
+    made = outcome(tmp_path / "out" / "film")
+    assert (made["exit"], made["artifacts"]) == (0, local(source, words)["artifacts"])
+
+
+@pytest.mark.parametrize("archived", [[], [4]])
+def test_a_lost_state_of_a_place_is_reported(
+    archived: list[int], tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    faults = Faults(vanishes={("depth/scripted", "film")})
+    words = (*GROWING, f"pose.archived={archived}")
+    FaultyRun([film(tmp_path)], tmp_path / "out", faults, *words).go()
+    made = outcome(tmp_path / "out" / "film")
+    assert "depth/scripted continues with the next one" in caplog.text
+    lost = [what for what, _ in made["stages"]["depth/scripted"][3]]
+    assert (made["exit"], lost) == ((4, ["the end of an earlier place"]) if archived else (0, []))
+
+
+@pytest.mark.parametrize("seed", range(SEEDS * 3))
+def test_a_place_of_a_file_is_the_same_after_faults_or_says_why_not(
+    seed: int, tmp_path: Path, local: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    source, words = film(tmp_path, frames=25), (*GROWING, "pose.counts=true")
+    faults = Faults(seed=seed, **chance_of(random.Random(seed)))
+    FaultyRun([source], tmp_path / "out", faults, *words).go()
+    made = outcome(tmp_path / "out" / "film")
+    assert made["exit"] == 0
+    if not ("continues with the next one" in caplog.text or "it starts again" in caplog.text):
+        assert made["artifacts"] == local(source, words)["artifacts"]
+
+
 def test_a_camera_starts_while_its_place_waits_for_a_gpu(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
