@@ -230,6 +230,11 @@ class StreamRun(StreamHooks):
         self._tables.close()
         if error is not None:
             self._ended = error
+            if self._live and self._scheduler.busy:
+                # The outcomes are returned when the other cameras end, which may take days.
+                log.error(
+                    "%s has stopped; the others continue: %s", self.prepared.source.name, error
+                )
             return
         peak = peak_memory_bytes() + self._peak_bytes
         self._manifest = build_manifest(self.prepared, self._probe, peak)

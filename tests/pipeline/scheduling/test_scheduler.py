@@ -451,6 +451,16 @@ def test_a_place_of_a_file_is_the_same_after_faults_or_says_why_not(
         assert made["artifacts"] == local(source, words)["artifacts"]
 
 
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_camera_that_fails_beside_another_is_reported_at_once(
+    others: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    sources = [film(tmp_path, "bad", camera=True, breaks_at=0), film(tmp_path, camera=True)]
+    error, *_ = FaultyRun(sources[: 1 + others], tmp_path / "out", live=True).go()
+    assert isinstance(error, SourceError)
+    assert caplog.text.count(f"bad has stopped; the others continue: {error}") == others
+
+
 def test_a_camera_starts_while_its_place_waits_for_a_gpu(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
