@@ -41,14 +41,20 @@ DOWN_S = 1.0
 """How long the server stays away."""
 
 
-def watch(url: str, out: Path, *words: str, stdout: int = subprocess.PIPE) -> subprocess.Popen[str]:
+def watch(
+    url: str,
+    out: Path,
+    *words: str,
+    stdout: int = subprocess.PIPE,
+    stderr: int = subprocess.DEVNULL,
+) -> subprocess.Popen[str]:
     """Start the command."""
     command = [sys.executable, "-m", "pipeline.cli", "watch", url, "--out", str(out), *words]
     return subprocess.Popen(
         command,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         stdout=stdout,
-        stderr=subprocess.DEVNULL,
+        stderr=stderr,
         text=True,
     )
 

@@ -1,23 +1,31 @@
 """A worker of a live camera is killed: how soon events, clouds and splats go on.
 
-    python -m benchmarks.kills
+    python -m benchmarks.kills [--runner cluster]
 
 The film of four rooms of `benchmarks.live` is served over RTSP, and each kind of worker is
 killed in a run of its own while the place grows. Printed is the time until the next picture has
 passed the stages of the events (`preview.jpg`; the film has few events; bar: 5 s), and until cloud
 and splats are written again. The first file after the kill does not count: it may have been on its
 way. The place continues if it still begins with the same keyframe, and has later ones.
+
+On a cluster, pictures reach `preview.jpg` without passing the other stages. Printed instead is the
+longest time in which one of the stages of the events saved no snapshot, which they do with every
+clip. Several workers are killed in a run, one after the other.
 """
 
 from __future__ import annotations
 
+import argparse
 import math
+import re
+import subprocess
 import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
+import psutil
 
 from benchmarks.camera import began_at, watch
 from benchmarks.live_films import filmed
@@ -27,6 +35,9 @@ from tests.support.rtsp_server import Loopback
 FILES = ("preview.jpg", CLOUD, "splats.ply")
 BEFORE_S, AFTER_S = 8.0, 25.0
 """Time from the first cloud to the kill, and for which the run is followed after it."""
+EVENT_STAGES = ("action.motion", "track.overlap", "export.frames")
+"""The last one shares its worker with the exporter of the events, which does not get every clip."""
+KILLS_A_RUN, BETWEEN_S = 4, 9.0
 
 
 def written_s(folder: Path) -> list[float]:
@@ -42,16 +53,56 @@ def written_s(folder: Path) -> list[float]:
     return [at_s[1] if len(at_s) > 1 else math.inf for at_s in later]
 
 
+def wait_for_cloud(server: Loopback, command: subprocess.Popen[str], out: Path) -> None:
+    """Wait until the run folder has a cloud."""
+    began_at(server, command)
+    while not (out / CLOUD).exists():
+        if command.poll() is not None:
+            raise RuntimeError(f"the command ended with exit code {command.returncode}")
+        time.sleep(LOOK_S)
+
+
+def longest_pauses_s(paths: list[Path]) -> list[float]:
+    """Return the longest time without a change of each file or folder within `BETWEEN_S`."""
+    began, pauses = time.time(), np.zeros(len(paths))
+    while (now := time.time()) < began + BETWEEN_S:
+        pauses = np.maximum(pauses, [now - max(began, path.stat().st_mtime) for path in paths])
+        time.sleep(LOOK_S)
+    return pauses.tolist()
+
+
+def cluster_rows(first: int, out: Path) -> list[str]:
+    """Kill the actors from number `first` on; return the rows of the table."""
+    rows: list[str] = []
+    log = out.with_suffix(".log")
+    with Loopback(filmed("corridor").path) as server, log.open("w") as stderr:
+        command = watch(server.url(), out, "--runner", "cluster", stderr=stderr.fileno())
+        try:
+            wait_for_cloud(server, command, out)
+            snapshots = [next(out.glob(f".reel3d/snapshots/{name}/*/")) for name in EVENT_STAGES]
+            for actor in Processes(command).actors()[first : first + KILLS_A_RUN]:
+                before, logged = np.loadtxt(out / TRAJECTORY)[:, 0], len(log.read_text())
+                actor.kill()
+                cloud_s, *events_s = longest_pauses_s([out / CLOUD, *snapshots])
+                after = np.loadtxt(out / TRAJECTORY)[:, 0]
+                name = ", ".join(re.findall("a worker of (.+) died", log.read_text()[logged:]))
+                continues = "yes" if after[0] == before[0] and after[-1] > before[-1] else "no"
+                rows.append(f"| {name} | {max(events_s):.1f} | {cloud_s:.1f} | - | {continues} |")
+        finally:
+            # They would otherwise write to the folder while it is removed.
+            actors = Processes(command).actors() if command.poll() is None else []
+            command.kill()
+            psutil.wait_procs(actors, timeout=30)
+            command.communicate()
+    return rows
+
+
 def row(worker: str, out: Path) -> str:
     """Kill a worker a while after the first cloud; return the row of the table."""
     with Loopback(filmed("corridor").path) as server:
         command = watch(server.url(), out, "--quiet", "export.preview.every_s=0")
         try:
-            began_at(server, command)
-            while not (out / CLOUD).exists():
-                if command.poll() is not None:
-                    raise RuntimeError(f"the command ended with exit code {command.returncode}")
-                time.sleep(LOOK_S)
+            wait_for_cloud(server, command, out)
             time.sleep(BEFORE_S)
             before = np.loadtxt(out / TRAJECTORY)[:, 0]
             Processes(command).kill(worker)
@@ -65,10 +116,19 @@ def row(worker: str, out: Path) -> str:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--runner", choices=("local", "cluster"), default="local")
+    runner = parser.parse_args().runner
     print(
         "| killed | events, s | cloud, s | splats, s | the place continues |\n" + "|---" * 5 + "|"
     )
     with tempfile.TemporaryDirectory(prefix="reel3d-kills-") as folder:
+        if runner == "cluster":
+            killed = 0
+            while rows := cluster_rows(killed, Path(folder) / str(killed)):
+                print(*rows, sep="\n", flush=True)
+                killed += len(rows)
+            return
         for worker in LIBRARIES.values():
             print(row(worker, Path(folder) / worker), flush=True)
 

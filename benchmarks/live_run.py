@@ -43,6 +43,8 @@ LIBRARIES = {
     "libavcodec": "decoder",
 }
 """Child processes have no names, but load libraries; the first one here that they load counts."""
+ACTORS = ("ray::Stage", "ray::Camera")
+"""Prefixes of the process names of the cluster runner's workers."""
 
 
 @dataclass(frozen=True)
@@ -63,7 +65,8 @@ class Usage:
     cpu_s: dict[str, float]
     memory_mb: dict[str, float]
     """Resident memory without pages of files, which the system takes back at any time; shared
-    memory counts in each process that has read it."""
+    memory counts in each process that has read it. Of Ray's object store, which has a fixed size,
+    the largest part that one worker has read is listed instead."""
     sum_ms: float
     """CPU time of a sum that is always the same: how fast the machine is now."""
 
@@ -94,33 +97,50 @@ class Processes:
     def usage(self, at_s: float) -> Usage:
         """Return what has been used; the CPU time of processes that ended stays."""
         memory_mb: dict[int, float] = {}
+        store_mb: list[float] = []
         with suppress(psutil.Error):
             for process in [self._main, *self._main.children(recursive=True)]:
                 with suppress(psutil.Error, OSError):
                     times = process.cpu_times()
                     self._cpu_s[process.pid] = times.user + times.system
-                    memory_mb[process.pid] = _memory_mb(process.pid)
-                    self._identify(process.pid)
+                    memory_mb[process.pid] = _memory_mb(process.pid, "RssAnon")
+                    shared_mb = _memory_mb(process.pid, "RssShmem")
+                    if process.name().startswith(ACTORS):
+                        store_mb.append(shared_mb)
+                    else:
+                        memory_mb[process.pid] += shared_mb
+                    self._identify(process)
         start = time.thread_time()
         sum(range(300_000))
         sum_ms = 1000 * (time.thread_time() - start)
-        return Usage(at_s, self._by_name(self._cpu_s), self._by_name(memory_mb), sum_ms)
+        store = {"object store": max(store_mb)} if store_mb else {}
+        return Usage(at_s, self._by_name(self._cpu_s), self._by_name(memory_mb) | store, sum_ms)
+
+    def actors(self) -> list[psutil.Process]:
+        """Return the workers of the cluster runner, oldest first."""
+        found = [
+            one for one in self._main.children(recursive=True) if one.name().startswith(ACTORS)
+        ]
+        return sorted(found, key=psutil.Process.create_time)
 
     def kill(self, name: str) -> None:
         """Kill the child with one of the names of `LIBRARIES`."""
         for child in self._main.children():
-            self._identify(child.pid)
+            self._identify(child)
             if self._names.get(child.pid) == name:
                 child.kill()
                 return
         raise LookupError(f"the command has no process for {name}")
 
-    def _identify(self, pid: int) -> None:
+    def _identify(self, process: psutil.Process) -> None:
+        pid = process.pid
         # A child may load its library late.
         if pid != self._main.pid:
             maps = Path(f"/proc/{pid}/maps").read_text()
             if found := [name for library, name in LIBRARIES.items() if library in maps]:
-                self._names[pid] = found[0]
+                # Every actor loads FFmpeg.
+                actor = found[0] == "decoder" and process.name().startswith(ACTORS)
+                self._names[pid] = "other workers" if actor else found[0]
 
     def _by_name(self, values: dict[int, float]) -> dict[str, float]:
         total: dict[str, float] = {}
@@ -130,9 +150,9 @@ class Processes:
         return total
 
 
-def _memory_mb(pid: int) -> float:
+def _memory_mb(pid: int, kind: str) -> float:
     status = Path(f"/proc/{pid}/status").read_text()
-    return sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s+(\d+)", status))) * 1024 / 1e6
+    return sum(map(int, re.findall(rf"{kind}:\s+(\d+)", status))) * 1024 / 1e6
 
 
 def watched(
