@@ -9,10 +9,12 @@ With the snapshots of the stateful stages, it determines the last clip up to whi
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from pipeline.atomic import disk_errors
 from pipeline.contract import Loss
 
 __all__ = ["ClipRecord", "Journal", "JournalState"]
@@ -76,7 +78,7 @@ class Journal:
         """Rewrite the file with the records that are valid up to a clip, and append from there."""
         self.close()
         temporary = self._path.with_suffix(".writing")
-        with temporary.open("w", encoding="utf-8") as file:
+        with disk_errors(self._path), temporary.open("w", encoding="utf-8") as file:
             file.write(_line({"key": self._key}))
             for number, metadata in enumerate(state.clips[:clips]):
                 file.write(_line({"clip": number, "remembered": metadata}))
@@ -111,7 +113,9 @@ class Journal:
     def close(self) -> None:
         """Close the file."""
         if self._file is not None:
-            self._file.close()
+            # Every row was flushed; what is left is one whose error has been raised.
+            with suppress(OSError):
+                self._file.close()
             self._file = None
 
     def remove(self) -> None:
@@ -121,9 +125,10 @@ class Journal:
 
     def _write(self, row: dict[str, Any]) -> None:
         if self._file is not None:
-            self._file.write(_line(row))
-            # If the driver is killed, only its own buffers are lost, not those of the system.
-            self._file.flush()
+            with disk_errors(self._path):
+                self._file.write(_line(row))
+                # If the driver is killed, only its own buffers are lost, not those of the system.
+                self._file.flush()
 
     def _take(self, state: JournalState, row: dict[str, Any]) -> None:
         if "clip" in row:

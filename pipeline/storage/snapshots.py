@@ -19,6 +19,7 @@ import shutil
 import weakref
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -142,7 +143,10 @@ class Snapshots:
     def _write(self, array: Array) -> str:
         name = f"a{self._serial}.npy"
         self._serial += 1
-        np.save(self._path(name), array, allow_pickle=False)
+        with open(self._path(name), "wb") as file:
+            # Given a real file, NumPy writes in C and reports a full disk without an errno.
+            writer: Any = SimpleNamespace(write=file.write)
+            np.save(writer, array, allow_pickle=False)
         return name
 
     def _revived(self, value: Any) -> Any:

@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from pipeline.atomic import write_text
 from pipeline.contract import Event, Probe, Source
 from pipeline.storage import RunFolder
 from pipeline.telemetry import Meter
@@ -102,7 +103,7 @@ def mark_location(folder: RunFolder, source: Source) -> RunLocation:
     """Write a mark into a run folder, by which workers recognize it."""
     mark = os.urandom(16).hex()
     path = folder.scratch("").parent / LOCATION_FILE
-    path.write_text(mark, encoding="utf-8")
+    write_text(path, mark)
     return RunLocation(folder=str(folder.path.resolve()), mark=mark, source=source)
 
 

@@ -7,6 +7,7 @@ the disk, what a crash may leave behind is there, and a new instance does the re
 from __future__ import annotations
 
 import hashlib
+import resource
 import shutil
 import weakref
 from collections.abc import Iterator
@@ -40,6 +41,7 @@ from pipeline.contract import (
     Warn,
 )
 from pipeline.contract.stage import find, iterate, models, options_of, ports
+from pipeline.errors import DiskFull
 from pipeline.storage.snapshots import Snapshots
 from pipeline.worker import ClipMetadata
 from pipeline.worker.clip_source import ClipSource
@@ -602,3 +604,13 @@ def test_arrays_that_a_stage_has_dropped_are_freed_and_not_mistaken(tmp_path: Pa
         del array
         assert alive() is None
     assert [snapshots.load(number)[0][0] for number in range(8, 0, -1)] == [*range(8, 0, -1)]
+
+
+def test_the_disk_fills_in_the_middle_of_an_array(tmp_path: Path) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, hard))
+    try:
+        with pytest.raises(DiskFull):
+            Snapshots(tmp_path).save(1, np.zeros(2 << 20, np.uint8))
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
