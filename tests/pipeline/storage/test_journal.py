@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 from pipeline.contract import Loss
+from pipeline.errors import DiskFull
 from pipeline.storage.journal import ClipRecord, Journal
+from tests.support.full_disk import file_size_limit
 
 KEY = "decode+sample"
 FLOW = "key of flow"
@@ -114,3 +116,12 @@ def test_no_journal_and_no_text_are_no_standing(tmp_path: Path) -> None:
     assert not Journal(path, KEY).read().clips
     Journal(path, KEY).remove()
     assert not path.exists()
+
+
+def test_a_full_disk_is_reported(tmp_path: Path) -> None:
+    journal = written(tmp_path / "journal.jsonl")
+    with file_size_limit(1 << 20):
+        with pytest.raises(DiskFull):
+            journal.clip(3, {"index": [0] * (1 << 20)})
+        journal.close()
+    assert len(journal.read().clips) == 3

@@ -7,7 +7,6 @@ the disk, what a crash may leave behind is there, and a new instance does the re
 from __future__ import annotations
 
 import hashlib
-import resource
 import shutil
 import weakref
 from collections.abc import Iterator
@@ -47,6 +46,7 @@ from pipeline.worker import ClipMetadata
 from pipeline.worker.clip_source import ClipSource
 from stages.decode._file.demuxer import Demuxer
 from tests.support import results
+from tests.support.full_disk import file_size_limit
 from tests.support.media import Reported, numbered, read, write_video
 from tests.support.motions import clip_of, texture
 from tests.support.recordings import recorded
@@ -607,10 +607,5 @@ def test_arrays_that_a_stage_has_dropped_are_freed_and_not_mistaken(tmp_path: Pa
 
 
 def test_the_disk_fills_in_the_middle_of_an_array(tmp_path: Path) -> None:
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, hard))
-    try:
-        with pytest.raises(DiskFull):
-            Snapshots(tmp_path).save(1, np.zeros(2 << 20, np.uint8))
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+    with file_size_limit(1 << 20), pytest.raises(DiskFull):
+        Snapshots(tmp_path).save(1, np.zeros(2 << 20, np.uint8))

@@ -38,7 +38,7 @@ class Model(Stage[Config]):
 
     def finish(self) -> None:
         with publish(self, "clips.txt", "clips") as path:
-            path.write_bytes(self._path.read_bytes()[: self._length])
+            path.write_bytes(self._path.read_bytes()[: self._length] if self._length else b"")
 
     def snapshot(self) -> Any:
         return {"length": self._length}
