@@ -1,7 +1,6 @@
 """Splats as PLY, SPZ and .splat: to the byte, and as Open3D and gsplat read and write them."""
 
 import gzip
-import resource
 import struct
 from dataclasses import replace
 
@@ -15,6 +14,7 @@ from stages._formats.gaussian_ply_reader import read_splats
 from stages._gaussians.draw import draw
 from stages.export import spz
 from tests.support import dense_splats, results
+from tests.support.full_disk import file_size_limit
 from tests.support.splat_scenes import (
     PARTS,
     SIGNALING,
@@ -347,14 +347,10 @@ def test_sizes_beyond_all_measure_stay_finite_in_splat(tmp_path):
 )
 @pytest.mark.parametrize("most_bytes", [40, 5000])
 def test_a_full_disk_is_one_clear_line(tmp_path, model, most_bytes):
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     # A limit on the size of a file fails as a full disk does.
-    resource.setrlimit(resource.RLIMIT_FSIZE, (most_bytes, hard))
-    try:
+    with file_size_limit(most_bytes):
         with pytest.raises(OutputError, match="no space is left there"):
             results.export(model, tmp_path, [(scene(),)])
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert list(tmp_path.iterdir()) == []
 
 

@@ -4,7 +4,6 @@ import errno
 import json
 import os
 import re
-import resource
 import threading
 import time
 import tracemalloc
@@ -23,6 +22,7 @@ from stages.export._event_table import EventTable
 from stages.export._renewal import Renewal
 from stages.export._vtt import chapters
 from tests.support import results
+from tests.support.full_disk import file_size_limit
 
 
 def vtt_of(events: list[dict]) -> str:
@@ -273,14 +273,9 @@ EXPORTS = (
 def test_a_full_disk_is_one_clear_line(model, most_bytes, tmp_path):
     what = (results.actions((0, 1, "pan-left", "camera")),)
     last = (results.views(), results.depth_maps(), results.points())
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     # A limit on the size of a file fails as a full disk does, also inside FFmpeg and Arrow.
-    resource.setrlimit(resource.RLIMIT_FSIZE, (most_bytes, hard))
-    try:
-        with pytest.raises(UsageError) as caught:
-            results.export(model, tmp_path, [*results.clips(), what, last])
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+    with file_size_limit(most_bytes), pytest.raises(UsageError) as caught:
+        results.export(model, tmp_path, [*results.clips(), what, last])
     assert re.fullmatch(
         re.escape(f"cannot write {tmp_path}/") + r"[\w/.]+: no space is left there; free some, "
         "then add --resume to the same command",

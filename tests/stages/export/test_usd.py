@@ -1,6 +1,5 @@
 """OpenUSD, read and checked by its own library; the same view of it must stay the same."""
 
-import resource
 import sys
 from dataclasses import replace
 
@@ -11,6 +10,7 @@ from pipeline.errors import OutputError, PartNotMade, UsageError
 from stages._geometry.transforms import invert, project
 from stages.export import usd
 from tests.support import results
+from tests.support.full_disk import file_size_limit
 from tests.support.splat_scenes import pictures, scene, splats
 
 FLIP = np.diag([1.0, -1, -1, 1])
@@ -139,11 +139,7 @@ def test_more_than_a_package_can_hold_is_one_clear_line(pxr, tmp_path, monkeypat
 
 @pytest.mark.parametrize("most_bytes", [40, 100_000])
 def test_a_full_disk_is_one_clear_line(pxr, tmp_path, most_bytes):
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (most_bytes, hard))
-    try:
+    with file_size_limit(most_bytes):
         with pytest.raises(OutputError, match="no space is left there"):
             results.export("usd", tmp_path, [(results.views(), results.points())])
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert list(tmp_path.iterdir()) == []

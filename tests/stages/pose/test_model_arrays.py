@@ -1,6 +1,5 @@
 """COLMAP models as arrays, against what pycolmap says of each point and keypoint."""
 
-import resource
 from collections.abc import Iterator
 
 import numpy as np
@@ -9,6 +8,7 @@ import pytest
 
 from pipeline.errors import DiskFull
 from stages.pose._model_arrays import ModelArrays, observations_of
+from tests.support.full_disk import file_size_limit
 
 
 @pytest.fixture(scope="module")
@@ -21,10 +21,8 @@ def model() -> pycolmap.Reconstruction:
 @pytest.fixture
 def full_disk() -> Iterator[None]:
     """Files end after 1000 bytes; COLMAP does not check whether it could write them."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (1000, hard))
-    yield
-    resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+    with file_size_limit(1000):
+        yield
 
 
 def test_they_hold_what_the_model_holds(model: pycolmap.Reconstruction) -> None:

@@ -2,7 +2,6 @@
 
 import os
 import pickle
-import resource
 import subprocess
 import sys
 from dataclasses import replace
@@ -20,6 +19,7 @@ from stages.splat._cpu import CpuBackend
 from stages.splat._train import Trainer
 from stages.splat.cpu import Config, Model
 from tests.stages.splat.test_training import arrays, room, train
+from tests.support.full_disk import file_size_limit
 
 
 class Interrupted(Exception):
@@ -180,12 +180,8 @@ def test_a_quality_that_cannot_be_measured_is_left_out_and_told(monkeypatch):
 
 
 def test_a_disk_that_is_full_costs_the_checkpoint_and_not_the_training(tmp_path):
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, hard))
-    try:
+    with file_size_limit(100_000):
         splats, _, warnings = train(room(), steps=5, folder=tmp_path)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert any("no checkpoint could be written" in text for text in warnings)
     assert list((tmp_path / ".reel3d").iterdir()) == []
     assert len(splats.means) > 0
