@@ -348,9 +348,8 @@ def test_sizes_beyond_all_measure_stay_finite_in_splat(tmp_path):
 @pytest.mark.parametrize("most_bytes", [40, 5000])
 def test_a_full_disk_is_one_clear_line(tmp_path, model, most_bytes):
     # A limit on the size of a file fails as a full disk does.
-    with file_size_limit(most_bytes):
-        with pytest.raises(OutputError, match="no space is left there"):
-            results.export(model, tmp_path, [(scene(),)])
+    with file_size_limit(most_bytes), pytest.raises(OutputError, match="no space is left there"):
+        results.export(model, tmp_path, [(scene(),)])
     assert list(tmp_path.iterdir()) == []
 
 

@@ -139,7 +139,6 @@ def test_more_than_a_package_can_hold_is_one_clear_line(pxr, tmp_path, monkeypat
 
 @pytest.mark.parametrize("most_bytes", [40, 100_000])
 def test_a_full_disk_is_one_clear_line(pxr, tmp_path, most_bytes):
-    with file_size_limit(most_bytes):
-        with pytest.raises(OutputError, match="no space is left there"):
-            results.export("usd", tmp_path, [(results.views(), results.points())])
+    with file_size_limit(most_bytes), pytest.raises(OutputError, match="no space is left there"):
+        results.export("usd", tmp_path, [(results.views(), results.points())])
     assert list(tmp_path.iterdir()) == []
