@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import sys
+import time
 from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Any
@@ -155,3 +156,11 @@ def store_stats() -> Any:
 
     state = internal_api.get_state_from_address(ray.get_runtime_context().gcs_address)
     return internal_api.get_memory_info_reply(state).store_stats
+
+
+def wait_until(happens: Callable[[], bool], otherwise: str) -> None:
+    """Wait for a condition; fail with a message after a minute."""
+    until = time.monotonic() + 60
+    while not happens():
+        assert time.monotonic() < until, otherwise
+        time.sleep(0.05)

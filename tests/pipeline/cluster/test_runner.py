@@ -8,8 +8,7 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
@@ -24,8 +23,6 @@ from pipeline.cli.main import main
 from pipeline.cluster import connection, ray_backend
 from pipeline.cluster.connection import Cluster, joined
 from pipeline.cluster.liveness import Liveness
-from pipeline.cluster.local_ray import own_signals
-from pipeline.cluster.ray_backend import death_reason
 from pipeline.cluster.stage_actor import StageActor
 from pipeline.config import load, presets
 from pipeline.contract import Context, Source
@@ -53,6 +50,7 @@ from tests.support.on_ray import (
     misbehaving,
     store_stats,
     together,
+    wait_until,
 )
 from tests.support.scenes import alone, encode
 from tests.support.stage_ends import StageEnds
@@ -90,13 +88,6 @@ def all_given_back(request: pytest.FixtureRequest) -> Iterator[None]:
     gc.collect()
     wait_until(lambda: store_stats().object_store_bytes_used == 0, "objects are left")
     assert store_stats().spilled_bytes_total == 0
-
-
-def wait_until(happens: Callable[[], bool], otherwise: str) -> None:
-    until = time.monotonic() + 60
-    while not happens():
-        assert time.monotonic() < until, otherwise
-        time.sleep(0.05)
 
 
 def local(source: Source, out: Path, *words: str) -> dict[str, Any]:
@@ -651,54 +642,3 @@ def test_workers_of_a_running_cluster_get_the_settings_of_a_camera(cluster: Clus
     environment = {**os.environ, "MALLOC_ARENA_MAX": "3"}
     ended = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=120)
     assert ended.stdout.split() == ["3"], ended.stderr
-
-
-ASKED = """
-import os, signal, time
-from pipeline.telemetry.listener import SilentListener
-from pipeline.cluster.connection import joined
-
-signal.signal(signal.SIGTERM, lambda *_: print("heard"))
-with joined(cores=1, store_bytes=80_000_000):
-    os.kill(os.getpid(), signal.SIGTERM)
-    time.sleep(0.5)
-print("went on")
-"""
-
-
-@pytest.mark.slow
-def test_a_signal_to_end_is_not_rays() -> None:
-    """Ray catches SIGTERM and ends the process: a camera would be lost, daemons would stay."""
-    words = [sys.executable, "-c", ASKED]
-    ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=120)
-    assert (ended.returncode, ended.stdout.split()) == (0, ["heard", "went", "on"]), ended.stderr
-
-
-def test_a_signal_that_nobody_asked_for_interrupts() -> None:
-    before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    try:
-        with own_signals() as withdraw:
-            withdraw()
-            with pytest.raises(KeyboardInterrupt):
-                signal.raise_signal(signal.SIGTERM)
-        assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
-    finally:
-        signal.signal(signal.SIGTERM, before)
-
-
-@pytest.mark.parametrize(
-    ("page", "told"),
-    [
-        (
-            "The actor died because its node has died. Node Id: 12",
-            "the machine that it ran on was lost",
-        ),
-        ("Worker exit detail: exit code: 3", "its process ended with code 3"),
-        (
-            "(1) killed by the OOM killer (3) crashed due to SIGSEGV",
-            "its process ended unexpectedly",
-        ),
-    ],
-)
-def test_the_end_of_a_worker_in_a_few_words(page: str, told: str) -> None:
-    assert death_reason(page).startswith(told)

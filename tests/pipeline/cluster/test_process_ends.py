@@ -1,0 +1,62 @@
+"""Signals to the driver, and the reasons that are given for the death of a worker."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from pipeline.cluster.local_ray import own_signals
+from pipeline.cluster.ray_backend import death_reason
+
+ASKED = """
+import os, signal, time
+from pipeline.telemetry.listener import SilentListener
+from pipeline.cluster.connection import joined
+
+signal.signal(signal.SIGTERM, lambda *_: print("heard"))
+with joined(cores=1, store_bytes=80_000_000):
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(0.5)
+print("went on")
+"""
+
+
+@pytest.mark.slow
+def test_a_signal_to_end_is_not_rays() -> None:
+    """Ray catches SIGTERM and ends the process: a camera would be lost, daemons would stay."""
+    words = [sys.executable, "-c", ASKED]
+    ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=120)
+    assert (ended.returncode, ended.stdout.split()) == (0, ["heard", "went", "on"]), ended.stderr
+
+
+def test_a_signal_that_nobody_asked_for_interrupts() -> None:
+    before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    try:
+        with own_signals() as withdraw:
+            withdraw()
+            with pytest.raises(KeyboardInterrupt):
+                signal.raise_signal(signal.SIGTERM)
+        assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+
+@pytest.mark.parametrize(
+    ("page", "told"),
+    [
+        (
+            "The actor died because its node has died. Node Id: 12",
+            "the machine that it ran on was lost",
+        ),
+        ("Worker exit detail: exit code: 3", "its process ended with code 3"),
+        (
+            "(1) killed by the OOM killer (3) crashed due to SIGSEGV",
+            "its process ended unexpectedly",
+        ),
+    ],
+)
+def test_the_end_of_a_worker_in_a_few_words(page: str, told: str) -> None:
+    assert death_reason(page).startswith(told)
