@@ -45,7 +45,7 @@ def test_a_signal_that_nobody_asked_for_interrupts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "told"),
+    ("message", "expected"),
     [
         (
             "The actor died because its node has died. Node Id: 12",
@@ -58,5 +58,5 @@ def test_a_signal_that_nobody_asked_for_interrupts() -> None:
         ),
     ],
 )
-def test_the_end_of_a_worker_in_a_few_words(page: str, told: str) -> None:
-    assert death_reason(page).startswith(told)
+def test_death_reason_summarizes_the_message_of_ray(message: str, expected: str) -> None:
+    assert death_reason(message).startswith(expected)
