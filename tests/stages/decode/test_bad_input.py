@@ -180,22 +180,26 @@ def test_any_name_will_do(name: str, tmp_path: Path) -> None:
     assert refusal(path).startswith("cannot read " + name.replace("\n", "\\n") + ": ")
 
 
-def test_a_cut_file_gives_what_is_there(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_b_frame", [False, True])
+def test_a_cut_file_gives_what_is_there(tmp_path: Path, is_b_frame: bool) -> None:
     path = fast_start(tmp_path / "a.mp4")
-    data = path.read_bytes()
-    path.write_bytes(data[: len(data) * 2 // 3])
+    with av.open(str(path)) as container:
+        packets = [p for p in container.demux(video=0) if p.size]
+        order = [round(30 * p.pts * p.time_base) for p in packets]
+    # The encoder's sizes vary, so the cut is placed by packet. A B frame follows a later frame.
+    cut = next(n for n in range(30, 40) if order[n - is_b_frame + 1] < order[n - is_b_frame])
+    path.write_bytes(path.read_bytes()[: packets[cut].pos + packets[cut].size // 2])
     reported = Reported()
     reader = read(path, reported=reported)
     numbers = [number_of(p.rgb()) for p in reader.scan()]
     reader.close()
-    count = len(numbers)
-    assert numbers == list(range(count))
-    assert 20 < count < 50
-    ((what, why),) = reported.losses
-    assert what == f"frames {count}-59"
+    assert numbers == sorted(order[:cut])
+    named = [what.split()[1].split("-") for what, _ in reported.losses]
+    lost = [n for ends in named for n in range(int(ends[0]), int(ends[-1]) + 1)]
+    assert lost == sorted(order[cut:])
     # The next frame in the file may be a later one: packets are not in the order of the pictures.
-    begin_s = float(why.removeprefix("from ").split()[0])
-    assert count / 30 <= begin_s + 0.01 < (count + 4) / 30
+    begin_s = float(reported.losses[0][1].removeprefix("from ").split()[0])
+    assert lost[0] / 30 <= begin_s + 0.01 < (lost[0] + 4) / 30
 
 
 def test_after_damage_it_goes_on_at_the_next_keyframe(tmp_path: Path) -> None:
