@@ -26,8 +26,8 @@ from pipeline.telemetry import EventFollower, ProgressListener, Receiver, RunLis
 T = TypeVar("T")
 
 WITHOUT_RESUME = (
-    "what was written before is kept. To delete the oldest instead, record in parts: `reel3d watch "
-    "--split 1h --keep 50GB`"
+    "what was written before is kept. To delete the oldest instead, record each camera in parts "
+    "with the local runner: `reel3d watch --split 1h --keep 50GB`"
 )
 
 RUN_HELP = """\
