@@ -15,6 +15,7 @@ from pipeline.cli.main import main
 from pipeline.contract import stage
 from pipeline.telemetry import LogSettings
 from tests.support.chromium import CHROMIUM
+from tests.support.mediamtx import MEDIAMTX
 from tests.support.paths import DATA, ROOT
 from tests.support.scenes import alone, encode
 
@@ -60,7 +61,7 @@ all others wait for."""
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Decide the order of the files and every skip in one place.
 
-    REEL3D_REQUIRE_DATA=1, REEL3D_REQUIRE_CUDA=1 and REEL3D_REQUIRE_BROWSER=1 turn a skip into a
+    REEL3D_REQUIRE_DATA=1, and the same for CUDA, BROWSER and MEDIAMTX, turn a skip into a
     failure: the test runs.
     """
     items.sort(key=_turn)
@@ -68,6 +69,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         "data": (DATA.is_dir, "REEL3D_REQUIRE_DATA", f"the real clips are not at {DATA}"),
         "gpu": (_cuda, "REEL3D_REQUIRE_CUDA", "there is no CUDA device"),
         "browser": (lambda: bool(CHROMIUM), "REEL3D_REQUIRE_BROWSER", "there is no chromium"),
+        "mediamtx": (lambda: bool(MEDIAMTX), "REEL3D_REQUIRE_MEDIAMTX", "there is no mediamtx"),
     }
     for marker, (there, required, reason) in needs.items():
         marked = [item for item in items if item.get_closest_marker(marker)]

@@ -130,6 +130,15 @@ class CameraOptions(PackedOptions):
         description="form of the pictures to ask of a USB camera: mjpeg allows the largest and "
         "most, yuyv422 is not compressed; unset: the first that it offers",
     )
+    transport: Literal["tcp", "udp"] = Field(
+        "tcp", description="how an RTSP camera sends; udp loses packets when a machine is busy"
+    )
+    tls_verify: bool = Field(True, description="check the certificate of an rtsps:// camera")
+    ca_file: str | None = Field(
+        None,
+        description="PEM file with the certificate of the camera or of its issuer; unset: the "
+        "issuers that the system trusts",
+    )
     connect_s: float = Field(
         10.0, ge=0.1, le=50, description="longest wait for the camera to answer, s"
     )

@@ -2,9 +2,9 @@
 
 Reads until stopped, until the end of the file, or for `for_s` seconds. If the pipeline is too slow,
 the oldest frames are dropped and counted. A lost connection, or a USB camera that was unplugged, is
-re-established and starts a new shot; timestamps advance by the time elapsed. RTSP always uses TCP.
-The user and password in a URL are never shown; they can also be read from a file
-(`pipeline.sources.urls`).
+re-established and starts a new shot; timestamps advance by the time elapsed. Frames that a lost
+packet may have damaged are skipped and counted. The user and password in a URL are never shown;
+they can also be read from a file (`pipeline.sources.urls`).
 """
 
 from __future__ import annotations

@@ -82,6 +82,8 @@ class Server:
                 method, headers = request
                 if self.options.silent or writer in self.muted:
                     continue
+                if method == "DESCRIBE":
+                    await asyncio.sleep(self.options.answer_after)
                 writer.write(self.answer(method, headers))
                 await writer.drain()
                 if method == "TEARDOWN":
@@ -182,13 +184,16 @@ class Server:
                 parts = picture.payloads
                 if faulty and options.half and sent in options.half:
                     parts = parts[: len(parts) // 2]
+                if faulty and options.renumber and sent == options.renumber[0]:
+                    sequence += options.renumber[1]
+                lost = (len(parts) + 1) // 2 if sent in options.lose else None
                 for n, part in enumerate(parts, 1):
                     marker = 0x80 if n == len(picture.payloads) else 0
                     head = struct.pack(
                         *(">BBHII", 0x80, marker | film.payload_type),
                         *(sequence & 0xFFFF, ticks & 0xFFFFFFFF, 7),
                     )
-                    if writer not in self.muted:
+                    if writer not in self.muted and n != lost:
                         writer.write(struct.pack(">cBH", b"$", 0, len(head + part)) + head + part)
                     sequence += 1
                 sequence += len(picture.payloads) - len(parts)
@@ -303,6 +308,9 @@ def main() -> None:
     add("--damage", type=int, nargs="*", metavar="PICTURE", help="these arrive broken")
     add("--jump", type=int, nargs=2, metavar=("PICTURES", "S"), help="then its clock is set")
     add("--half", type=int, nargs="*", metavar="PICTURE", help="half of these arrives")
+    add("--lose", type=int, nargs="*", default=(), metavar="PICTURE", help="one packet of each")
+    add("--renumber", type=int, nargs=2, metavar=("PICTURES", "BY"), help="then its packets")
+    add("--answer-after", type=float, default=0.0, metavar="S", help="time to describe the stream")
     add("--no-sets", action="store_true", help="do not describe the stream's parameter sets")
     add("--negative", action="store_true", help="the first times lie below zero")
     add("--rtptime", type=int, default=0xFFFF0000, help="RTP time of the first picture")

@@ -16,7 +16,6 @@ from typing import Any, Protocol
 
 import av
 import av.error
-import av.logging
 from av.container import InputContainer
 from av.packet import Packet
 from av.video.stream import VideoStream
@@ -26,13 +25,14 @@ from pipeline.errors import SourceError
 from pipeline.sources import scheme
 from stages.decode._bitstream.headers import StreamHeaders
 from stages.decode._camera.backlog import Backlog
+from stages.decode._camera.ffmpeg_log import FFmpegLog
 from stages.decode._camera.inputs import Trouble
 from stages.decode._camera.network_camera import NetworkCamera
 from stages.decode._camera.pace import Pace
 from stages.decode._camera.usb_camera import UsbCamera
 from stages.decode._error_text import named, one_line
 from stages.decode._options import CameraOptions
-from stages.decode._video.decoder import PARTS_MISSING, Picture, PictureDecoder
+from stages.decode._video.decoder import NOTICING, PARTS_MISSING, Picture, PictureDecoder
 
 __all__ = ["Connection", "PictureReceiver", "StreamFormat"]
 
@@ -45,6 +45,9 @@ SILENT_INTERVALS = 3
 """Number of usual intervals between pictures after which a slow camera counts as silent."""
 NOTHING_YET = (TimeoutError, BlockingIOError, av.error.ExitError)
 """Errors of a read that returned in time, without a picture."""
+PROBED_S = 0.5
+"""Time after connecting within which the packets that FFmpeg has read ahead are surely consumed, s.
+Which of them a loss concerns is not known."""
 LOOK_AGAIN_S = 0.005
 """Pause before the next look for a picture of a camera whose reads do not wait, s."""
 
@@ -83,6 +86,7 @@ class Connection(threading.Thread):
         *,
         threads: int,
         again: bool = False,
+        patient: bool = False,
     ) -> None:
         """Prepare to connect.
 
@@ -92,6 +96,8 @@ class Connection(threading.Thread):
             receiver: Receives the pictures.
             threads: Number of threads that the decoder may use.
             again: Whether the camera was connected before.
+            patient: Whether each answer may take `connect_s`. FFmpeg has one timeout for answers
+                and pictures, so only the supervisor then notices a silent camera in time.
         """
         super().__init__(name="camera-connection", daemon=True)
         self._threads = threads
@@ -99,7 +105,8 @@ class Connection(threading.Thread):
         self._options = options
         self._receiver = receiver
         kind = NetworkCamera if scheme(source.uri) else UsbCamera
-        self._input = kind(source.uri, options)
+        waiting = {"read_s": options.connect_s} if patient else {}
+        self._input = kind(source.uri, options.model_copy(update=waiting))
         self._again = again
         self._pace = Pace()
         self._abandoned = False
@@ -110,6 +117,8 @@ class Connection(threading.Thread):
         self.frames_decoded = 0
         self.damaged = 0
         """Number of frames and packets discarded as damaged."""
+        self.lost_packets = 0
+        """Number of RTP packets that are missing by their sequence numbers."""
         self.skipped = 0
         """Number of frames that were not decoded because decoding could not keep up."""
         self._catching_up = False
@@ -120,6 +129,8 @@ class Connection(threading.Thread):
         """Error that explains why the stream can never be used; else None."""
         self.refused = False
         """Whether the camera rejected the user and password."""
+        self.unanswered = False
+        """Whether the camera did not answer, but was given less than `connect_s`."""
 
     @property
     def patience_s(self) -> float:
@@ -152,15 +163,19 @@ class Connection(threading.Thread):
 
     def run(self) -> None:
         """Connect, read until the stream ends, and close."""
+        with FFmpegLog() as log:
+            self._run(log)
+
+    def _run(self, log: FFmpegLog) -> None:
         container: InputContainer | None = None
         try:
             container = self._open()
-            self._read(container)
+            self._read(container, log)
         except SourceError as error:
             self.unfit, self.trouble = error, Trouble(str(error))
         except (av.error.FFmpegError, OSError, ValueError, EOFError) as error:
             self.refused = isinstance(error, av.error.HTTPUnauthorizedError)
-            self.trouble = self._explain(error)
+            self.trouble = self._explain(error, log.take())
         except Exception as error:
             # Other messages may contain the URL as well, so only the type is reported.
             self.trouble = Trouble(f"reading failed ({type(error).__name__})")
@@ -173,11 +188,9 @@ class Connection(threading.Thread):
             self.ended.set()
 
     def _open(self) -> InputContainer:
-        # FFmpeg must not write to the terminal; errors are raised as exceptions.
-        av.logging.set_level(None)
         return self._input.open(again=self._again)
 
-    def _read(self, container: InputContainer) -> None:
+    def _read(self, container: InputContainer, log: FFmpegLog) -> None:
         """Decode packets, except those that depend on damaged or earlier data.
 
         Cameras with gradual intra refresh never send a keyframe: after `keyframe_within_s` all
@@ -189,6 +202,8 @@ class Connection(threading.Thread):
         decoder = self._decoder(stream)
         decoder.wait_for_keyframe()
         intact_at = time.monotonic()
+        self.lost_packets = log.take_lost_packets()
+        suspect_until = intact_at + (PROBED_S if self.lost_packets else 0)
         backlog = Backlog(self._packets(container, stream))
         try:
             for number, packet in enumerate(backlog):
@@ -199,6 +214,8 @@ class Connection(threading.Thread):
                 at = packet.pts if packet.dts is None else packet.dts
                 self._pace.take(None if at is None else float(at * base))
                 header = headers.read(packet)
+                lost = log.take_lost_packets()
+                self.lost_packets += lost
                 if backlog.grows:
                     if not self._catching_up:
                         self._deliver(decoder.drain(), base)
@@ -210,6 +227,11 @@ class Connection(threading.Thread):
                 if self.last_packet_at - intact_at >= self.keyframe_within_s:
                     decoder = self._decoder(stream)
                 damage = PARTS_MISSING if packet.is_corrupt else ""
+                # FFmpeg passes incomplete pictures on, and the decoder of HEVC rarely notices.
+                # The gap may also have held a reference picture.
+                gap = lost or self.last_packet_at < suspect_until
+                if gap and stream.codec_context.name not in NOTICING:
+                    header, damage = header._replace(reference=True), PARTS_MISSING
                 pictures = decoder.decode(number, packet, header, damage=damage)
                 self._deliver(pictures, base)
                 if not decoder.broken:
@@ -275,13 +297,15 @@ class Connection(threading.Thread):
     def _silence(self) -> Trouble:
         return Trouble(f"it sent nothing for {self.patience_s:g} s")
 
-    def _explain(self, error: Exception) -> Trouble:
-        """Return what an error means, never including the URL."""
+    def _explain(self, error: Exception, log: str) -> Trouble:
+        """Return what an error and FFmpeg's messages before it mean, never including the URL."""
         connected, silence = self.stream is not None, ""
         silent_s = time.monotonic() - self.last_packet_at
         if not connected and silent_s >= 0.9 * min(self._options.connect_s, self._options.read_s):
             silence = f"it does not answer within {silent_s:.0f} s"
-        if trouble := self._input.trouble(error, connected=connected, silence=silence):
+            timed_out = isinstance(error, av.error.FFmpegError)
+            self.unanswered = timed_out and silent_s < 0.9 * self._options.connect_s
+        if trouble := self._input.trouble(error, log, connected=connected, silence=silence):
             return trouble
         said = getattr(error, "strerror", None) or type(error).__name__
         return Trouble(one_line(str(said)).replace(self._source.uri, named(self._source)))

@@ -33,11 +33,13 @@ class Passed:
     index: int = 0
     """Number of the next frame that was not read."""
     received: int = 0
-    """Number of received frames, each of which was read, dropped or lost with its process."""
+    """Number of received frames, each of which was read, was dropped, or has failed."""
     processed: int = 0
     dropped: int = 0
     failed: int = 0
+    """Number of frames that were damaged, or lost with a process."""
     damaged: int = 0
+    lost_packets: int = 0
     segments: int = 0
     reconnects: int = 0
 
@@ -69,7 +71,7 @@ class LiveFeed(ABC, Generic[T]):
         """Whether no more frames will arrive."""
         self.closed = -1
         """Index of the last complete segment; -1 if there is none."""
-        self.segments = self.reconnects = self.received = self.damaged = 0
+        self.segments = self.reconnects = self.received = self.damaged = self.lost_packets = 0
         self.skipped = 0
         """Number of received frames that were dropped before the queue."""
         self.seconds = 0.0
@@ -86,25 +88,27 @@ class LiveFeed(ABC, Generic[T]):
         self.before = passed
         self.received, self.seconds, self.damaged = passed.received, passed.stream_s, passed.damaged
         self.segments, self.reconnects = passed.segments, passed.reconnects
+        self.lost_packets = passed.lost_packets
         self.closed = self.segments - 1
         self.started_ns = passed.started_ns
         self._first_at = time.monotonic() - passed.ago_s - passed.lasted_s
 
     def passed(self, *, unread: int = 0) -> Passed:
         """Return what has passed so far; `unread` items were taken from the queue, but not read."""
-        skipped = self.skipped
-        taken, dropped, waiting = self.queue.counts
         before = self.before
+        skipped, damaged = self.skipped, self.damaged - before.damaged
+        taken, dropped, waiting = self.queue.counts
         return Passed(
             at=time.time(),
             started_ns=self.started_ns,
             stream_s=self.seconds,
             lasted_s=time.monotonic() - self._first_at if self.segments else 0.0,
-            received=before.received + skipped + taken,
+            received=before.received + skipped + damaged + taken,
             processed=before.processed + taken - dropped - waiting - unread,
             dropped=before.dropped + skipped + dropped,
-            failed=before.failed,
-            damaged=self.damaged,
+            failed=before.failed + damaged,
+            damaged=before.damaged + damaged,
+            lost_packets=self.lost_packets,
             segments=self.segments,
             reconnects=self.reconnects,
         )

@@ -36,11 +36,14 @@ class CameraInput(Protocol):
         """
         ...
 
-    def trouble(self, error: Exception, *, connected: bool, silence: str) -> Trouble | None:
+    def trouble(
+        self, error: Exception, log: str, *, connected: bool, silence: str
+    ) -> Trouble | None:
         """Return what an error means; None if only FFmpeg's own words are left.
 
         Args:
             error: Error of FFmpeg or the system.
+            log: FFmpeg's last messages.
             connected: Whether the connection had been established.
             silence: Reason that applies if the error itself says nothing: the camera sent nothing
                 for a long time. Else empty.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import socket
 from typing import ClassVar
 from urllib.parse import urlsplit
@@ -10,15 +12,27 @@ import av
 import av.error
 from av.container import InputContainer
 
+from pipeline.errors import SourceError
 from pipeline.sources import scheme
 from stages.decode._camera.inputs import Trouble
 from stages.decode._options import CameraOptions
 
 __all__ = ["NetworkCamera"]
 
-PROTOCOLS = {"rtsp": "rtsp,rtp,tcp", "rtsps": "rtsp,rtp,tcp,tls"}
-"""FFmpeg protocols allowed for each URL scheme; RTP is always interleaved in the RTSP
-connection."""
+PROTOCOLS = {
+    ("rtsp", "tcp"): "rtsp,rtsps,rtp,tcp,tls",
+    ("rtsp", "udp"): "rtsp,rtp,tcp,udp",
+    ("rtsps", "tcp"): "rtsps,rtp,tcp,tls",
+}
+"""FFmpeg protocols allowed for each URL scheme and transport. A redirect may add encryption, but
+not remove it."""
+TRANSPORTS = {
+    # Packets come in order, but FFmpeg only checks their numbers if it has a queue.
+    "tcp": {"reorder_queue_size": "2"},
+    # The buffer holds a keyframe of 4K while the picture before is decoded, if the system allows.
+    "udp": {"rtsp_flags": "filter_src", "buffer_size": str(4 * 2**20)},
+}
+"""FFmpeg's options for each transport."""
 PORTS = {"rtsp": 554, "rtsps": 322}
 REACH_AGAIN_S = 2.0
 """Longest wait for a camera that was lost to accept a connection, s. One that is off does not
@@ -34,6 +48,21 @@ NO_LOGIN = Trouble(
     "write a line `machine HOST login USER password SECRET` into ~/.netrc, or give "
     "rtsp://USER:PASSWORD@HOST/…",
 )
+REFUSES = Trouble("it refuses this stream (4xx)", "perhaps too many programs read it already")
+LOGGED = {
+    "does not match hostname": Trouble(
+        "its certificate is for another name",
+        "use that name in the address, or accept any certificate with decode.tls_verify=false",
+    ),
+    "certificate": Trouble(
+        "its certificate is not trusted",
+        "name it with decode.ca_file=FILE, or accept any with decode.tls_verify=false",
+    ),
+    "not on whitelist": Trouble(
+        "it redirects to another protocol", "give the address that it redirects to"
+    ),
+}
+"""Parts of FFmpeg's messages that say what is wrong, where its error does not."""
 ANSWERS = {
     av.error.HTTPUnauthorizedError: Trouble(
         "it does not accept the user and password (401)", "check them"
@@ -45,10 +74,8 @@ ANSWERS = {
         "it has no stream of that name (404)",
         "look up the path of the stream in the settings or the manual of the camera",
     ),
-    av.error.HTTPBadRequestError: Trouble("it refuses this stream (4xx)"),
-    av.error.HTTPOtherClientError: Trouble(
-        "it refuses this stream (4xx)", "perhaps too many programs read it already"
-    ),
+    av.error.HTTPBadRequestError: REFUSES,
+    av.error.HTTPOtherClientError: REFUSES,
     av.error.HTTPServerError: Trouble("it reports a fault of its own (5xx)", "restart the camera"),
     ConnectionRefusedError: Trouble(
         "nothing listens there (connection refused)",
@@ -68,8 +95,17 @@ class NetworkCamera:
         self._options = options
 
     def open(self, *, again: bool) -> InputContainer:
-        """Connect; see `CameraInput`."""
+        """Connect; see `CameraInput`.
+
+        Raises:
+            SourceError: The options do not fit the address.
+        """
         options = self._options
+        protocols = PROTOCOLS.get((scheme(self._uri), options.transport))
+        if protocols is None:
+            raise SourceError("UDP is not encrypted; leave decode.transport at tcp for rtsps://")
+        if options.ca_file and not os.path.isfile(options.ca_file):
+            raise SourceError(f"decode.ca_file {options.ca_file} is not a file; name a PEM file")
         # FFmpeg has a single timeout for connecting and reading, and one error for all that fails.
         address = urlsplit(self._uri)
         port = address.port or PORTS[scheme(self._uri)]
@@ -80,8 +116,12 @@ class NetworkCamera:
             format="rtsp",
             timeout=(options.connect_s, INTERRUPTED * options.read_s),
             options={
-                "rtsp_transport": "tcp",
-                "protocol_whitelist": PROTOCOLS[scheme(self._uri)],
+                "rtsp_transport": options.transport,
+                **TRANSPORTS[options.transport],
+                "protocol_whitelist": protocols,
+                # The default differs between FFmpeg 8 and 9.
+                "tls_verify": str(int(options.tls_verify)),
+                **({"ca_file": options.ca_file} if options.ca_file else {}),
                 "allowed_media_types": "video",
                 "max_streams": "16",
                 "max_pixels": str(options.max_pixels),
@@ -93,13 +133,25 @@ class NetworkCamera:
             },
         )
 
-    def trouble(self, error: Exception, *, connected: bool, silence: str) -> Trouble | None:
+    def trouble(
+        self, error: Exception, log: str, *, connected: bool, silence: str
+    ) -> Trouble | None:
         """Return what an error means; see `CameraInput`."""
         if isinstance(error, av.error.HTTPUnauthorizedError) and "@" not in self._uri:
             return NO_LOGIN
         for kind, trouble in ANSWERS.items():
             if isinstance(error, kind):
                 return trouble
+        for part, trouble in LOGGED.items():
+            if part in log:
+                return trouble
+        if getattr(error, "errno", None) == errno.EPROTONOSUPPORT:
+            this = self._options.transport
+            other = "udp" if this == "tcp" else "tcp"
+            return Trouble(
+                f"it does not send over {this.upper()} (461)", f"set decode.transport={other}"
+            )
+        other_scheme = "rtsps" if scheme(self._uri) == "rtsp" else "rtsp"
         if isinstance(error, socket.gaierror | ValueError):
             parts = urlsplit(self._uri)
             if "@" in parts.path + parts.query + parts.fragment:
@@ -111,7 +163,8 @@ class NetworkCamera:
             return Trouble(silence, "" if connected else IS_IT_ON)
         if isinstance(error, av.error.InvalidDataError):
             return Trouble(
-                "what it answers is no RTSP", "check the port: that of RTSP is often 554"
+                "what it answers is no RTSP",
+                f"check the port (that of RTSP is often 554), or try {other_scheme}://",
             )
         if isinstance(error, ValueError):
             return Trouble("its address is not of the form rtsp://host:port/path")

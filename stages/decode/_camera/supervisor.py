@@ -79,6 +79,10 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._breaks = 0
         self._slow = False
         """Whether it was reported that decoding cannot keep up."""
+        self._lossy = False
+        """Whether it was reported that data arrives damaged."""
+        self._patient = False
+        """Whether the camera takes longer to answer than it may be silent."""
 
     def resume(self, passed: Passed) -> None:
         """Continue the timestamps as well; frames that waited in the other process are lost."""
@@ -150,6 +154,10 @@ class ConnectionSupervisor(LiveFeed[Received]):
         try:
             while not self._stop.is_set():
                 connection = self._connect_once()
+                if connection.unanswered and not (self.segments or self._patient):
+                    # A server that starts its camera on demand answers only then.
+                    self._patient = True
+                    continue
                 failures = 0 if connection.frames_decoded else failures + 1
                 if self._is_last(connection):
                     return
@@ -161,18 +169,30 @@ class ConnectionSupervisor(LiveFeed[Received]):
                     wait_s = max(wait_s, REFUSED_S)
                 self._pause(wait_s * self._jitter.uniform(0.5, 1.0))
         finally:
+            if self._lossy:
+                self._report(
+                    f"{self.lost_packets} packets were lost, and {self.damaged} frames were "
+                    "skipped as damaged"
+                )
             with self._lock:
                 self._finish()
 
     def _connect_once(self) -> Connection:
         """Run one connection until it ends, hangs or is no longer needed."""
         connection = Connection(
-            self._source, self._options, self, threads=self._threads, again=self.segments > 0
+            self._source,
+            self._options,
+            self,
+            threads=self._threads,
+            again=self.segments > 0,
+            patient=self._patient,
         )
+        before = self.damaged, self.lost_packets
         with self._lock:
             self._current = connection
         connection.start()
         while not connection.ended.wait(WATCH_S):
+            self._count_damage(connection, *before)
             if connection.skipped and not self._slow:
                 self._slow = True
                 self._report(
@@ -191,10 +211,22 @@ class ConnectionSupervisor(LiveFeed[Received]):
             # running.
             self._current = None
             self.closed = self.segments - 1
-            self.damaged += connection.damaged
+            self._count_damage(connection, *before)
             self.received += connection.skipped
             self.skipped += connection.skipped
         return connection
+
+    def _count_damage(self, connection: Connection, damaged: int, lost_packets: int) -> None:
+        """Add the counts of a connection to those before it; report the first damage."""
+        self.damaged = damaged + connection.damaged
+        self.lost_packets = lost_packets + connection.lost_packets
+        # The end of a connection may cut its last picture, and is reported by itself.
+        if (connection.lost_packets or connection.damaged > 1) and not self._lossy:
+            self._lossy = True
+            self._report(
+                f"data arrived incomplete or damaged at {self.seconds:.1f} s; frames are then "
+                "skipped up to the next keyframe; check the network of the camera"
+            )
 
     def _why_hung(self, connection: Connection) -> Trouble | None:
         """Return why a connection counts as hung; None if it does not."""
@@ -204,6 +236,11 @@ class ConnectionSupervisor(LiveFeed[Received]):
             return Trouble(f"it sent nothing for {silent_s:.0f} s")
         longest_s = connection.keyframe_within_s + self._options.connect_s
         if connection.stream is not None and now - connection.last_frame_at > longest_s:
+            if connection.lost_packets:
+                return Trouble(
+                    "so many packets are lost that no picture is complete",
+                    "check the network of the camera, or choose a smaller stream",
+                )
             return Trouble(
                 "it sends, but nothing that decodes to a picture",
                 "set a shorter interval between keyframes (I-frames) in the camera",

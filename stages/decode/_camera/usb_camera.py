@@ -75,8 +75,10 @@ class UsbCamera:
         del again
         return av.open(self._path, format=self.form, options={**self.asked, "fflags": NOT_BLOCKING})
 
-    def trouble(self, error: Exception, *, connected: bool, silence: str) -> Trouble | None:
+    def trouble(
+        self, error: Exception, log: str, *, connected: bool, silence: str
+    ) -> Trouble | None:
         """Return what an error means; see `CameraInput`."""
-        del connected
+        del log, connected
         known = MEANINGS.get(getattr(error, "errno", None) or 0)
         return known or (Trouble(silence, FAULTY.advice) if silence else None)

@@ -14,7 +14,6 @@ from typing import Any
 
 import av
 import av.error
-import av.logging
 import numpy as np
 import numpy.typing as npt
 from av.container import InputContainer
@@ -98,8 +97,6 @@ def open_video(source: Source, options: VideoOptions) -> tuple[InputContainer, V
         SourceError: The file is not a video, or is over the limits.
     """
     check_file(source)
-    # FFmpeg must not write to the terminal; errors are raised as exceptions.
-    av.logging.set_level(None)
     # The prefix prevents names such as "concat:a" from being parsed as a protocol.
     url = "file:" + source.uri
     try:

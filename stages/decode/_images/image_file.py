@@ -17,7 +17,6 @@ from typing import Any
 
 import av
 import av.error
-import av.logging
 import cv2
 import numpy as np
 import numpy.typing as npt
@@ -243,7 +242,6 @@ def _check_avif(data: bytes) -> None:
     Raises:
         FFmpegError: The image is damaged.
     """
-    av.logging.set_level(None)
     try:
         container = av.open(io.BytesIO(data), format="mov")
     except av.error.FFmpegError:

@@ -15,21 +15,19 @@ from typing import Any
 import numpy as np
 import pytest
 
-from pipeline.contract import Context, Metric, Source
 from pipeline.errors import SourceError
 from stages.decode._camera import backlog, connection
 from stages.decode._camera.clock import CameraClock
 from stages.decode._camera.connection import Connection
 from stages.decode._camera.drop_oldest import DropOldest
-from stages.decode._camera.reader import CameraReader
 from stages.decode._video.decoder import PictureDecoder
-from stages.decode.camera import Config, Model
+from stages.decode.camera import Config
+from tests.support.cameras import connect, figures, message, segments
 from tests.support.joined import Part, display_orientation, write_joined
 from tests.support.media import Reported, number_of, numbered, write_video
 from tests.support.rtsp_server import Loopback
 
 STEP = 33_333_333
-QUICK = {"read_s": 2.0, "connect_s": 5.0, "retry_first_s": 0.05, "retry_longest_s": 0.2}
 
 
 @pytest.fixture(scope="module")
@@ -43,25 +41,6 @@ def film(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def server(film: Path) -> Iterator[Loopback]:
     with Loopback(film, loop=True) as running:
         yield running
-
-
-def connect(url: str, reported: Reported | None = None, **options: Any) -> CameraReader:
-    stage = Model(Config(**{**QUICK, **options}))
-    stage.open(Context(report=(reported or Reported()).events.append))
-    reader = stage.process(Source(uri=url, shown="rtsp://***@camera", name="cam"))
-    assert isinstance(reader, CameraReader)
-    return reader
-
-
-def segments(reader: CameraReader) -> Iterator[list[tuple[int, int, int]]]:
-    """Index, time and number of each picture, connection by connection."""
-    while got := [(p.index, p.pts_ns, number_of(p.rgb())) for p in reader.scan()]:
-        yield got
-    reader.close()
-
-
-def figures(reported: Reported) -> dict[str, float]:
-    return {event.name: event.value for event in reported.events if isinstance(event, Metric)}
 
 
 # The clock
@@ -323,6 +302,7 @@ def test_damage_costs_pictures_up_to_the_next_keyframe_only(tmp_path: Path) -> N
     # Time goes on under what is missing.
     assert got[40][1] - got[39][1] == pytest.approx(21e9 / 30, abs=1e6)
     assert figures(reported)["damaged_frames"] == 20
+    assert "data arrived incomplete or damaged at 1." in reported.warnings[0]
 
 
 # What goes wrong
@@ -473,16 +453,6 @@ def test_a_connection_that_hangs_for_ever_is_left_behind(
         indices = [picture.index for picture, _ in zip(reader.scan(), range(20), strict=False)]
         assert indices == list(range(after.index + 1, after.index + 21))
         reader.close()
-
-
-def message(url: str, **options: Any) -> str:
-    with pytest.raises(SourceError) as caught:
-        connect(url, **options)
-    text = str(caught.value)
-    assert "\n" not in text
-    assert "hunter2" not in text + repr(caught.value.__cause__)
-    assert text.startswith("cannot read rtsp://***@camera: ")
-    return text
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ import re
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -122,6 +123,9 @@ def test_pictures_come_and_come_again_after_it_was_unplugged(
     device.plug_in(40)
     second = [(f.pts_ns, number_of(f.rgb())) for f in reader.scan()]
     reader.close()
+    # Unlike a device, a pipe blocks the next connection until it has a writer.
+    with suppress(OSError):
+        os.close(os.open(source.uri, os.O_WRONLY | os.O_NONBLOCK))
     assert [number for _, number in first] == list(range(len(first)))
     assert len(first) >= 39
     assert len(second) >= 39

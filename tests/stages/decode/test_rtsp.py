@@ -1,0 +1,204 @@
+"""The way from a camera: lost packets, slow answers, transports, certificates and redirects."""
+
+import itertools
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from pipeline.errors import SourceError
+from tests.support.cameras import connect, figures, message, segments
+from tests.support.media import Image, Reported, full_decode, number_of, numbered, read, write_video
+from tests.support.mediamtx import Ports, mediamtx
+from tests.support.rtsp_server import Loopback
+
+CODECS = {
+    "h264": {"codec": "libx264", "options": {"g": "15", "bf": "0", "sc_threshold": "0"}},
+    "hevc": {
+        "codec": "libx265",
+        "options": {
+            "preset": "ultrafast",
+            "qp": "16",
+            "x265-params": "log-level=none:keyint=15:scenecut=0:bframes=0:open-gop=0",
+        },
+    },
+}
+
+
+def noisy(n: int) -> Image:
+    """Return a numbered picture that needs several packets."""
+    image = numbered(n)
+    image[32:] = np.random.default_rng(n).integers(0, 256, (64, 160, 1))
+    return image
+
+
+@pytest.fixture(scope="module")
+def films(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    """Five seconds at 30 fps with a keyframe every 15 pictures, by codec."""
+    folder = tmp_path_factory.mktemp("noisy")
+    return {
+        name: write_video(folder / f"{name}.mp4", map(noisy, range(150)), **settings)
+        for name, settings in CODECS.items()
+    }
+
+
+def intact(url: str, film: Path, last: int, reported: Reported, **options: object) -> list[int]:
+    """Return the numbers of a camera's pictures up to `last`; each must be that of the film."""
+    true = [frame.to_ndarray(format="rgb24").astype(int) for frame in full_decode(film)]
+    numbers: list[int] = []
+    with closing(connect(url, reported, **options)) as reader:
+        for image in (picture.rgb() for picture in reader.scan()):
+            numbers.append(number_of(image))
+            # Conversions differ by a few levels; a lost packet changes noise by a hundred.
+            assert np.abs(image - true[numbers[-1]]).max() < 16, numbers[-1]
+            if numbers[-1] >= last:
+                break
+    return numbers
+
+
+@pytest.mark.parametrize("codec", ["hevc", pytest.param("h264", marks=pytest.mark.slow)])
+def test_a_lost_packet_costs_pictures_up_to_the_next_keyframe(
+    films: dict[str, Path], codec: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    reported = Reported()
+    with Loopback(films[codec], lose=(50, 60)) as server:
+        numbers = intact(server.url(), films[codec], 80, reported)
+    assert numbers == [*range(50), *range(75, 81)]
+    said = figures(reported)
+    assert (said["lost_packets"], said["damaged_frames"], said["failed_frames"]) == (2, 25, 25)
+    assert said["received_frames"] == said["processed_frames"] + said["dropped_frames"] + 25
+    first, last = reported.warnings
+    assert "data arrived incomplete or damaged at 1." in first
+    assert last.endswith("2 packets were lost, and 25 frames were skipped as damaged")
+    assert capfd.readouterr().err == ""
+
+
+def test_a_packet_that_is_lost_while_the_stream_is_probed(films: dict[str, Path]) -> None:
+    reported = Reported()
+    with Loopback(films["hevc"], lose=20) as server:
+        numbers = intact(server.url(), films["hevc"], 0, reported)
+    assert numbers[0] >= 30
+    assert figures(reported)["lost_packets"] == 1
+
+
+def test_a_loss_is_reported_while_the_camera_runs(films: dict[str, Path]) -> None:
+    reported = Reported()
+    with (
+        Loopback(films["hevc"], lose=40) as server,
+        closing(connect(server.url(), reported)) as reader,
+    ):
+        assert any(reported.warnings for _ in itertools.islice(reader.scan(), 70))
+        assert figures(reported)["lost_packets"] == 1
+
+
+@pytest.mark.slow
+def test_too_many_lost_packets(films: dict[str, Path], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stages.decode._camera.connection.KEYFRAME_WITHIN_S", 0.5)
+    monkeypatch.setattr("stages.decode._camera.connection.KEYFRAME_WITHIN_PICTURES", 1)
+    with Loopback(films["hevc"], lose=tuple(range(150))) as server:
+        assert "so many packets are lost" in message(server.url(), connect_s=2)
+
+
+@pytest.mark.slow
+def test_packet_numbers_that_go_back_cost_one_reconnection(films: dict[str, Path]) -> None:
+    with Loopback(films["h264"], renumber=(40, -9000)) as server:
+        first, second = segments(connect(server.url(), for_s=4, read_s=0.6))
+    assert (first[0][2], second[0][2]) == (0, 0)
+    assert len(first) > 35
+
+
+@pytest.mark.slow
+def test_other_sources_in_the_process_do_not_hide_a_loss(films: dict[str, Path]) -> None:
+    with Loopback(films["hevc"], lose=140) as server, closing(connect(server.url())) as reader:
+        connect(server.url()).close()
+        read(films["h264"]).close()
+        assert max(number_of(picture.rgb()) for picture in reader.scan()) == 139
+
+
+@pytest.mark.slow
+def test_a_camera_may_take_longer_to_answer_than_it_may_be_silent(films: dict[str, Path]) -> None:
+    reported = Reported()
+    with Loopback(films["h264"], answer_after=1.2, stall_after=45) as server:
+        reader = connect(server.url(), reported, read_s=0.6, connect_s=5, for_s=5.5)
+        first, second = segments(reader)
+    assert (first[0][2], second[0][2]) == (0, 0)
+    assert reported.warnings[0].endswith("it sent nothing for 1 s")
+
+
+def test_options_that_do_not_fit() -> None:
+    with pytest.raises(SourceError, match="UDP is not encrypted"):
+        connect("rtsps://127.0.0.1:1/live", transport="udp")
+    with pytest.raises(SourceError, match=r"decode\.ca_file no\.pem is not a file"):
+        connect("rtsps://127.0.0.1:1/live", ca_file="no.pem")
+
+
+# Through MediaMTX, which starts its camera on demand
+
+
+@pytest.fixture(scope="module")
+def relay(
+    films: dict[str, Path], tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[Ports, Path]]:
+    """The ports of a server for TCP and TLS, and its certificate."""
+    folder, ports = tmp_path_factory.mktemp("mediamtx"), Ports.free()
+    with Loopback(films["h264"], loop=True) as camera, Loopback(films["hevc"], lose=80) as lossy:
+        pulled = {"rtspTransport": "tcp", "sourceOnDemand": True}
+        paths = {
+            "live": {"source": camera.url(), **pulled},
+            "lossy": {"source": lossy.url(), **pulled},
+            "up": {"source": "redirect", "sourceRedirect": f"rtsps://localhost:{ports.rtsps}/live"},
+            "down": {"source": "redirect", "sourceRedirect": f"rtsp://localhost:{ports.rtsp}/live"},
+        }
+        with mediamtx(folder, ports, rtspEncryption="optional", paths=paths):
+            yield ports, folder / "server.crt"
+
+
+@pytest.mark.mediamtx
+@pytest.mark.slow
+def test_a_packet_that_was_lost_before_the_relay(
+    films: dict[str, Path], relay: tuple[Ports, Path]
+) -> None:
+    numbers = intact(f"rtsp://127.0.0.1:{relay[0].rtsp}/lossy", films["hevc"], 95, Reported())
+    assert numbers[-8:] == [78, 79, *range(90, 96)]
+
+
+@pytest.mark.mediamtx
+@pytest.mark.slow
+def test_certificates_are_checked(relay: tuple[Ports, Path]) -> None:
+    ports, certificate = relay
+    url = f"rtsps://localhost:{ports.rtsps}/live"
+    assert "certificate is not trusted; name it with decode.ca_file" in message(url)
+    by_address = url.replace("localhost", "127.0.0.1")
+    assert "certificate is for another name" in message(by_address, ca_file=str(certificate))
+    connect(url, ca_file=str(certificate)).close()
+    connect(by_address, tls_verify=False).close()
+    assert "or try rtsps://" in message(url.replace("rtsps", "rtsp"))
+
+
+@pytest.mark.mediamtx
+@pytest.mark.slow
+def test_a_redirect_may_add_encryption_but_not_remove_it(relay: tuple[Ports, Path]) -> None:
+    ports, certificate = relay
+    up, down = f"rtsp://localhost:{ports.rtsp}/up", f"rtsps://localhost:{ports.rtsps}/down"
+    connect(up, ca_file=str(certificate)).close()
+    assert "certificate is not trusted" in message(up)
+    assert "redirects to another protocol" in message(down, ca_file=str(certificate))
+
+
+@pytest.mark.mediamtx
+@pytest.mark.slow
+def test_a_camera_that_only_sends_over_udp(
+    films: dict[str, Path], relay: tuple[Ports, Path], tmp_path: Path
+) -> None:
+    ports = Ports.free()
+    url = f"rtsp://127.0.0.1:{ports.rtsp}/live"
+    with Loopback(films["hevc"], lose=80) as camera:
+        paths = {"live": {"source": camera.url(), "rtspTransport": "tcp", "sourceOnDemand": True}}
+        with mediamtx(tmp_path, ports, rtspTransports=["udp"], paths=paths):
+            assert "does not send over TCP (461); set decode.transport=udp" in message(url)
+            numbers = intact(url, films["hevc"], 95, Reported(), transport="udp")
+    assert numbers[-8:] == [78, 79, *range(90, 96)]
+    tcp_only = f"rtsp://127.0.0.1:{relay[0].rtsp}/live"
+    assert "set decode.transport=tcp" in message(tcp_only, transport="udp")
