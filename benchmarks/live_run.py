@@ -35,6 +35,8 @@ __all__ = [
 
 TRAJECTORY, CLOUD = "trajectory.tum", "points.ply"
 LOOK_S = 0.05
+IDENTIFY_S = 4.0
+"""Time between two looks at the libraries of the processes, which takes CPU time from the run."""
 PATIENCE_S = 300
 """Longest time that a command may take after the end of the film."""
 LIBRARIES = {
@@ -93,11 +95,15 @@ class Processes:
         self._main = psutil.Process(command.pid)
         self._names = {command.pid: "main"}
         self._cpu_s: dict[int, float] = {}
+        self._identify_at_s = 0.0
 
     def usage(self, at_s: float) -> Usage:
         """Return what has been used; the CPU time of processes that ended stays."""
         memory_mb: dict[int, float] = {}
         store_mb: list[float] = []
+        identify = at_s >= self._identify_at_s
+        if identify:
+            self._identify_at_s = at_s + IDENTIFY_S
         with suppress(psutil.Error):
             for process in [self._main, *self._main.children(recursive=True)]:
                 with suppress(psutil.Error, OSError):
@@ -109,7 +115,8 @@ class Processes:
                         store_mb.append(shared_mb)
                     else:
                         memory_mb[process.pid] += shared_mb
-                    self._identify(process)
+                    if identify:
+                        self._identify(process)
         start = time.thread_time()
         sum(range(300_000))
         sum_ms = 1000 * (time.thread_time() - start)

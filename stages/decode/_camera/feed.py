@@ -74,6 +74,8 @@ class LiveFeed(ABC, Generic[T]):
         self.segments = self.reconnects = self.received = self.damaged = self.lost_packets = 0
         self.skipped = 0
         """Number of received frames that were dropped before the queue."""
+        self.undecoded = 0
+        """Number of frames that were dropped before decoding; they have no index."""
         self.seconds = 0.0
         """Stream duration from the first to the last frame, s."""
         self._first_at = 0.0
@@ -96,7 +98,7 @@ class LiveFeed(ABC, Generic[T]):
     def passed(self, *, unread: int = 0) -> Passed:
         """Return what has passed so far; `unread` items were taken from the queue, but not read."""
         before = self.before
-        skipped, damaged = self.skipped, self.damaged - before.damaged
+        skipped, damaged = self.skipped + self.undecoded, self.damaged - before.damaged
         taken, dropped, waiting = self.queue.counts
         return Passed(
             at=time.time(),

@@ -187,18 +187,12 @@ class ConnectionSupervisor(LiveFeed[Received]):
             again=self.segments > 0,
             patient=self._patient,
         )
-        before = self.damaged, self.lost_packets
+        before = self.undecoded, self.damaged, self.lost_packets
         with self._lock:
             self._current = connection
         connection.start()
         while not connection.ended.wait(WATCH_S):
-            self._count_damage(connection, *before)
-            if connection.skipped and not self._slow:
-                self._slow = True
-                self._report(
-                    "decoding takes longer than the pictures last, and some are skipped; choose a "
-                    "smaller stream of the camera"
-                )
+            self._count(connection, *before)
             hung = self._why_hung(connection)
             if hung is not None:
                 connection.trouble = hung
@@ -211,15 +205,20 @@ class ConnectionSupervisor(LiveFeed[Received]):
             # running.
             self._current = None
             self.closed = self.segments - 1
-            self._count_damage(connection, *before)
-            self.received += connection.skipped
-            self.skipped += connection.skipped
+        self._count(connection, *before)
         return connection
 
-    def _count_damage(self, connection: Connection, damaged: int, lost_packets: int) -> None:
-        """Add the counts of a connection to those before it; report the first damage."""
+    def _count(self, connection: Connection, undecoded: int, damaged: int, lost: int) -> None:
+        """Add the counts of a connection to those before it; report the first of each kind."""
+        self.undecoded = undecoded + connection.skipped
         self.damaged = damaged + connection.damaged
-        self.lost_packets = lost_packets + connection.lost_packets
+        self.lost_packets = lost + connection.lost_packets
+        if connection.skipped and not self._slow:
+            self._slow = True
+            self._report(
+                "decoding takes longer than the pictures last, and some are skipped; choose a "
+                "smaller stream of the camera, or run less on this machine"
+            )
         # The end of a connection may cut its last picture, and is reported by itself.
         if (connection.lost_packets or connection.damaged > 1) and not self._lossy:
             self._lossy = True

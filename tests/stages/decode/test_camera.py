@@ -537,8 +537,12 @@ def test_decoding_that_is_too_slow_skips_to_what_is_new(
     reported = Reported()
     reader = connect(server.url(), reported, for_s=5)
     began = time.monotonic()
-    late = [time.monotonic() - began - frame.pts_ns / 1e9 for frame in reader.scan()]
+    late, dropped = list[float](), list[int]()
+    for frame in reader.scan():
+        late.append(time.monotonic() - began - frame.pts_ns / 1e9)
+        dropped.append(reader.passed().dropped)
     reader.close()
+    assert dropped[-6] > 0, "they are counted while the connection lasts"
     assert max(late) < 1.8, "it would be 3 s late"
     said = figures(reported)
     assert said["dropped_frames"] == said["received_frames"] - len(late) > 30
