@@ -154,7 +154,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
         try:
             while not self._stop.is_set():
                 connection = self._connect_once()
-                if connection.unanswered and not (self.segments or self._patient):
+                if connection.unanswered and self.stream is None and not self._patient:
                     # A server that starts its camera on demand answers only then.
                     self._patient = True
                     continue
