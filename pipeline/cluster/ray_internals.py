@@ -26,6 +26,12 @@ __all__ = [
 
 START_S = 180.0
 """Startup timeout of Ray's daemons; Ray's own is 30 s, which a busy machine exceeds."""
+AGENT_WITHOUT_MODULES = (
+    "import runpy, sys, ray.dashboard.utils as utils; utils.get_all_modules = lambda _: []; "
+    "del sys.argv[0]; runpy.run_path(sys.argv[0], run_name='__main__')"
+)
+"""Program that runs the script of Ray's dashboard agent, which a raylet cannot do without. Its
+modules would poll all processes, and log a traceback every second for lack of a dashboard."""
 
 log = logging.getLogger(__name__)
 
@@ -81,16 +87,27 @@ def only_what_is_needed() -> Generator[None]:
         wanted = {**named, "no_monitor": True, "include_log_monitor": False}
         return params[2](*arguments, **wanted)
 
+    where = "ray._private.services:_build_python_executable_command_memory_profileable"
+    python = _find(where)
+
+    def command(component: str, *arguments: Any, **named: Any) -> list[str]:
+        assert python is not None
+        words = python[2](component, *arguments, **named)
+        # -P keeps the working directory out of the module search path.
+        plain = component == "dashboard_agent" and "-m" not in words
+        return [*words, "-P", "-c", AGENT_WITHOUT_MODULES] if plain else words
+
     slower = "Ray starts more slowly"
     with ExitStack() as stack:
         stack.enter_context(replaced("ray._private.parameter:RayParams", fewer, slower))
         stack.enter_context(
             replaced("ray._private.node:Node.start_api_server", _start_nothing, slower)
         )
-        # Ray's agent then starts without its web pages and metrics.
+        # Ray's agent then opens no ports.
         stack.enter_context(
             replaced("ray._private.utils:get_dashboard_dependency_error", _not_wanted, slower)
         )
+        stack.enter_context(replaced(where, command, "its agent writes 34 MB of logs a day"))
         yield
 
 
