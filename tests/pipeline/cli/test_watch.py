@@ -409,6 +409,8 @@ def test_what_goes_wrong_is_reported_while_the_camera_runs(
 ) -> None:
     words = ["--runner", runner, "--out", "out", "splat.model=none", "report.model=none"]
     words += ["depth.model=stereo", "embed.model=failing"]
+    # On a busy machine, keyframes pile up meanwhile, and all of them get a pose after Ctrl-C.
+    words += ["keyframe.max_keyframes=16", "pose.refine=false"]
     path, lines = os.pathsep.join(map(str, (ROOT, MISBEHAVING))), list[str]()
     with (
         Loopback(film, loop=True) as server,

@@ -70,3 +70,10 @@ def test_the_time_and_the_numbers_of_a_camera_continue(film: Path) -> None:
     parts = [said[f"{name}_frames"] for name in ("processed", "dropped", "failed")]
     assert sum(parts) == said["received_frames"]
     assert (said["segments"], said["reconnects"]) == (2, 1)
+
+
+@pytest.mark.slow
+def test_a_camera_that_answers_slowly_is_continued_too(film: Path) -> None:
+    with Loopback(film, loop=True, answer_after=1.2) as server:
+        before, after, _ = continued(server.url(), 0, read_s=0.6, connect_s=5, for_s=9)
+    assert after[0].index > before[-1].index
