@@ -298,7 +298,7 @@ def loop(options: argparse.Namespace) -> None:
     """Follow a film without an end, and print what stays and what grows."""
     film, seconds = to_and_fro(options.folder), 60 * options.minutes
     out = options.folder / "runs" / film.stem
-    run = watched(film, out, seconds, *options.words, files=(), every_s=0.25, loop=True)
+    run = watched(film, out, seconds, *options.words, files=(), every_s=1.0, loop=True)
     live = [usage for usage in run.usage if usage.at_s <= seconds]
     print("| process | MB in each quarter | MB an hour in the second half | of minute medians |")
     print("|---|---|---|---|")

@@ -67,8 +67,8 @@ class Usage:
     cpu_s: dict[str, float]
     memory_mb: dict[str, float]
     """Resident memory without pages of files, which the system takes back at any time; shared
-    memory counts in each process that has read it. Of Ray's object store, which has a fixed size,
-    the largest part that one worker has read is listed instead."""
+    memory counts in each process that has read it. Ray's object store counts once instead, with
+    the pages that were ever written."""
     sum_ms: float
     """CPU time of a sum that is always the same: how fast the machine is now."""
 
@@ -100,7 +100,7 @@ class Processes:
     def usage(self, at_s: float) -> Usage:
         """Return what has been used; the CPU time of processes that ended stays."""
         memory_mb: dict[int, float] = {}
-        store_mb: list[float] = []
+        store: dict[str, float] = {}
         identify = at_s >= self._identify_at_s
         if identify:
             self._identify_at_s = at_s + IDENTIFY_S
@@ -110,17 +110,15 @@ class Processes:
                     times = process.cpu_times()
                     self._cpu_s[process.pid] = times.user + times.system
                     memory_mb[process.pid] = _memory_mb(process.pid, "RssAnon")
-                    shared_mb = _memory_mb(process.pid, "RssShmem")
-                    if process.name().startswith(ACTORS):
-                        store_mb.append(shared_mb)
-                    else:
-                        memory_mb[process.pid] += shared_mb
+                    if process.name() == "raylet":
+                        store["object store"] = _store_mb(process.pid)
+                    elif not process.name().startswith(ACTORS):
+                        memory_mb[process.pid] += _memory_mb(process.pid, "RssShmem")
                     if identify:
                         self._identify(process)
         start = time.thread_time()
         sum(range(300_000))
         sum_ms = 1000 * (time.thread_time() - start)
-        store = {"object store": max(store_mb)} if store_mb else {}
         return Usage(at_s, self._by_name(self._cpu_s), self._by_name(memory_mb) | store, sum_ms)
 
     def actors(self) -> list[psutil.Process]:
@@ -160,6 +158,19 @@ class Processes:
 def _memory_mb(pid: int, kind: str) -> float:
     status = Path(f"/proc/{pid}/status").read_text()
     return sum(map(int, re.findall(rf"{kind}:\s+(\d+)", status))) * 1024 / 1e6
+
+
+def _store_mb(raylet: int) -> float:
+    """Return the memory of Ray's object store.
+
+    The raylet's own shared memory says nothing about it: that rises with each page that it
+    touches for the first time, although a worker has allocated the page long before.
+    """
+    for descriptor in sorted(Path(f"/proc/{raylet}/fd").iterdir(), key=lambda one: int(one.name)):
+        with suppress(FileNotFoundError):
+            if descriptor.readlink().name.startswith("plasma"):
+                return descriptor.stat().st_blocks * 512 / 1e6
+    return 0.0
 
 
 def watched(
