@@ -31,6 +31,8 @@ __all__ = ["Snapshots"]
 
 INLINE_BYTES = 16_384
 """Arrays below this size are stored in the JSON, where a separate file would cost more."""
+INLINE_READ_ONLY_BYTES = 4096
+"""The same for read-only arrays, which usually stay for many snapshots."""
 MARK = "__array__"
 
 Written = dict[int, tuple[weakref.ref[Array], str]]
@@ -124,7 +126,7 @@ class Snapshots:
         if isinstance(value, np.ndarray):
             if value.dtype.hasobject:
                 raise TypeError("a snapshot holds no arrays of objects")
-            if value.nbytes < INLINE_BYTES:
+            if value.nbytes < (INLINE_BYTES if value.flags.writeable else INLINE_READ_ONLY_BYTES):
                 raw = base64.b64encode(np.ascontiguousarray(value).tobytes()).decode()
                 return {MARK: [value.dtype.str, list(value.shape), raw]}
             known = held.get(id(value)) or self._written.get(id(value))

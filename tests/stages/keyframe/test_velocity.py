@@ -1,11 +1,13 @@
 """The image motion at the moment of a keyframe."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
 
 from pipeline.contract import Context
+from pipeline.storage import Snapshots
 from stages.keyframe import parallax
 from stages.keyframe._velocity import image_velocity
 from tests.stages.keyframe.test_keyframe import chosen, clips
@@ -31,7 +33,7 @@ def test_a_single_frame_slides_and_a_narrow_strip_have_none(between_s: float, ro
     assert not image_velocity(previews(4)[:, :rows], between_s, SIZE).any()
 
 
-def test_each_keyframe_has_its_own_also_after_a_snapshot() -> None:
+def test_each_keyframe_has_its_own_also_after_a_snapshot(tmp_path: Path) -> None:
     def with_adjacent(frames):
         adjacent = np.stack([previews(4 + i / 4) for i in frames.index])
         around_ns = frames.pts_ns[:, None] + np.array([-40_000_000, 40_000_000])
@@ -45,6 +47,10 @@ def test_each_keyframe_has_its_own_also_after_a_snapshot() -> None:
         state = stage.snapshot()
         stage.open(Context(grows=True))
         stage.restore(state)
+    # They are files, which are written once, and not part of every snapshot.
+    Snapshots(tmp_path).save(1, state)
+    assert '"<f4", [32, 32, 2]' not in (tmp_path / "1.json").read_text()
+    assert any("velocity" in frame for frame in state["frames"])
     keyframes = stage.finish()
     assert keyframes.velocity is not None
     speed = np.median(keyframes.velocity[..., 0], axis=(1, 2))
