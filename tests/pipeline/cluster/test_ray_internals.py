@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import subprocess
+import sys
 
 import pytest
 
@@ -55,3 +57,22 @@ def test_a_ray_that_cannot_read_its_token_again_says_so(
     with caplog.at_level(logging.WARNING):
         assert not ray_internals.read_token()
     assert "token" in caplog.text
+
+
+AGENT_LOG = """
+import pathlib, time, ray
+from pipeline.cluster.connection import joined
+
+with joined(cores=1, store_bytes=80_000_000):
+    log = pathlib.Path(ray.nodes()[0]["RayletSocketName"]).parents[1] / "logs/dashboard_agent.log"
+    while not (log.exists() and "Loaded " in log.read_text()):
+        time.sleep(0.1)
+    print(log.read_text())
+"""
+
+
+@pytest.mark.slow
+def test_the_agent_of_a_private_cluster_runs_no_modules() -> None:
+    words = [sys.executable, "-c", AGENT_LOG]
+    ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=240)
+    assert "Loaded 0 modules" in ended.stdout, ended.stderr

@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -24,7 +23,6 @@ from pipeline.cli.main import main
 from pipeline.cluster import connection, ray_backend
 from pipeline.cluster.connection import Cluster, joined
 from pipeline.cluster.liveness import Liveness
-from pipeline.cluster.local_ray import PREFIX
 from pipeline.cluster.stage_actor import StageActor
 from pipeline.config import load, presets
 from pipeline.contract import Context, Source
@@ -625,14 +623,6 @@ def test_workers_have_the_priority_of_the_command(cluster: Cluster) -> None:
     import ray
 
     assert ray.get(ray.remote(num_cpus=0)(lambda: os.nice(0)).remote()) == os.nice(0)
-
-
-@pytest.mark.slow
-def test_the_agent_of_a_private_cluster_runs_no_modules(cluster: Cluster) -> None:
-    logs = Path(tempfile.gettempdir()).glob(f"{PREFIX}{os.getpid()}-*/session_latest/logs")
-    agent = next(logs) / "dashboard_agent.log"
-    wait_until(lambda: "Loaded " in agent.read_text(), "the agent has not started")
-    assert "Loaded 0 modules" in agent.read_text()
 
 
 SETTINGS = """
