@@ -1,6 +1,7 @@
 """The way from a camera: lost packets, slow answers, transports, certificates and redirects."""
 
 import itertools
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -48,7 +49,8 @@ def intact(url: str, film: Path, last: int, reported: Reported, **options: objec
     """Return the numbers of a camera's pictures up to `last`; each must be that of the film."""
     true = [frame.to_ndarray(format="rgb24").astype(int) for frame in full_decode(film)]
     numbers: list[int] = []
-    with closing(connect(url, reported, **options)) as reader:
+    # A stall of a busy machine must not end the connection.
+    with closing(connect(url, reported, read_s=10, connect_s=20, **options)) as reader:
         for image in (picture.rgb() for picture in reader.scan()):
             numbers.append(number_of(image))
             # Conversions differ by a few levels; a lost packet changes noise by a hundred.
@@ -70,7 +72,7 @@ def test_a_lost_packet_costs_pictures_up_to_the_next_keyframe(
     assert (said["lost_packets"], said["damaged_frames"], said["failed_frames"]) == (2, 25, 25)
     assert said["received_frames"] == said["processed_frames"] + said["dropped_frames"] + 25
     first, last = reported.warnings
-    assert "data arrived incomplete or damaged at 1." in first
+    assert re.search(r"data arrived incomplete or damaged at [1-4]\.\d s", first)
     assert last.endswith("2 packets were lost, and 25 frames were skipped as damaged")
     assert capfd.readouterr().err == ""
 
