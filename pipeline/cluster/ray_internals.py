@@ -93,9 +93,11 @@ def only_what_is_needed() -> Generator[None]:
     def command(component: str, *arguments: Any, **named: Any) -> list[str]:
         assert python is not None
         words = python[2](component, *arguments, **named)
+        if component != "dashboard_agent" or "memray" in words:
+            # Ray's memory profiler takes other arguments than Python.
+            return words
         # -P keeps the working directory out of the module search path.
-        plain = component == "dashboard_agent" and "-m" not in words
-        return [*words, "-P", "-c", AGENT_WITHOUT_MODULES] if plain else words
+        return [*words, "-P", "-c", AGENT_WITHOUT_MODULES]
 
     slower = "Ray starts more slowly"
     with ExitStack() as stack:
