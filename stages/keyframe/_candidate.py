@@ -74,7 +74,6 @@ class CandidateFrame:
         if self.adjacent is not None:
             height, width = self.image.shape[:2]
             self.velocity = image_velocity(self.adjacent, self.adjacent_s, (width, height))
-            self.velocity.flags.writeable = False
             self.adjacent = None
 
     @property
