@@ -44,9 +44,16 @@ class Features:
     """float32 [N, 2] px, pixel centers at 0.5."""
     descriptors: Array
     """float32 [N, D], unit length; D is 128 for SIFT."""
+    tracked: int = 0
+    """Number of features at the end that were tracked from the image before, and not detected."""
 
     def __len__(self) -> int:
         return len(self.xy)
+
+    @property
+    def detected(self) -> int:
+        """Number of features before the `tracked` ones."""
+        return len(self) - self.tracked
 
     @cached_property
     def words(self) -> Array:
@@ -55,7 +62,9 @@ class Features:
 
     def first(self, count: int) -> Self:
         """Return at most so many of these features."""
-        return replace(self, xy=self.xy[:count], descriptors=self.descriptors[:count])
+        xy, descriptors = self.xy[:count], self.descriptors[:count]
+        tracked = max(len(xy) - self.detected, 0)
+        return replace(self, xy=xy, descriptors=descriptors, tracked=tracked)
 
     def followed_by(self, other: Features) -> Features:
         """Return these features, and then some others of the same image."""

@@ -112,7 +112,7 @@ class GrowingModels(PlaceMapper):
             exact: Whether all states are to be exact, not only those that are `refined`.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
-            adaptive: Whether keyframes that share little get more of these.
+            adaptive: Whether keyframes get more of these where they need them; see `match_new`.
             lens: What is known about the lens.
             readouts: What they are examined for; None: nothing.
         """

@@ -11,8 +11,10 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
+from stages._geometry.pure_rotation import fit_rotation_zoom
 from stages.pose._features import Features, match
 from stages.pose._front_end import FrontEnd, PairMatches, SiftFrontEnd, strongest
+from stages.pose._klt import with_tracks
 from stages.pose._places import select
 from stages.pose._retrieval import most_similar
 
@@ -54,6 +56,13 @@ number that these are to give. Measured medians: rooms and hand-held clips 280 t
 MOST_ADAPTED, FADING = 2000, 0.85
 """Largest number of features that it gets, and the share that the next one has at least: a point
 needs three keyframes to give a pose."""
+TRACKED_FROM = 1500
+"""Number of needed features above which others are tracked as well. Below it, tracks take a fifth
+more time and leave the errors of rendered drives as they are."""
+TURN_DEG, TURN_PX, JUDGED = 1.0, 0.5, 100
+"""Smallest angle of a turn on the spot, the largest median residual of its rotation, and the number
+of matches that this is fitted to. Measured in rendered rooms: 0.2 to 0.4 px in such turns, and
+at least 0.5 px on three straight walks."""
 WITH_FINEST = SiftFrontEnd(fast=True, finest=True)
 
 
@@ -114,28 +123,46 @@ def match_new(
 
     If `adaptive`, one that shares little with the keyframe before it gets more features of fast
     SIFT. A camera on a vehicle sees most things small at first, and in only a few keyframes.
+    If it shares very little, features of the keyframe before are also tracked into it. So they are
+    in a turn on the spot, where a point must last for many keyframes to show any parallax.
     """
     chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
     found = front_end.describe(chosen, most, lambda _: None)
     for row, some in zip(new.tolist(), found, strict=True):
         features[row] = some
         follows = row > 0 and keyframes.shot[row - 1] == keyframes.shot[row]
-        if adaptive and follows and (more := _more_features(features[row - 1], some, most)):
-            # Earlier ones have matches already, except for the very first.
-            first = 0 if row == 1 else row
-            again = select(keyframes, np.isin(np.arange(len(keyframes.index)), (first, row)))
-            features[first : row + 1] = WITH_FINEST.describe(again, more, lambda _: None)
+        if adaptive and follows:
+            _add_features(keyframes, features, row, most)
     pairs = pairs_with_earlier(features, new.tolist(), overlap=overlap)
     _, matched = front_end.match(keyframes, features, pairs)
     return verify(matched, features, tick=lambda: None, quick=True)
 
 
-def _more_features(before: Features, own: Features, most: int) -> int:
-    """Return how many features a keyframe needs instead of `most`; 0 if those are enough."""
-    shared = len(match(before.first(most), own))
-    needed = most * WANTED_SHARED / max(shared, 1) if shared < FEW_SHARED else 0
-    count = min(max(needed, FADING * len(before)), MOST_ADAPTED)
-    return round(count) if count > most else 0
+def _add_features(keyframes: Keyframes, features: list[Features], row: int, most: int) -> None:
+    """Give a new keyframe more than `most` features if it needs them."""
+    before, own = features[row - 1], features[row]
+    shared = match(before.first(most), own)
+    needed = most * WANTED_SHARED / max(len(shared), 1) if len(shared) < FEW_SHARED else 0
+    count = min(max(needed, FADING * before.detected), MOST_ADAPTED)
+    if count > most:
+        # Earlier ones have matches already, except for the very first.
+        first = 0 if row == 1 else row
+        again = select(keyframes, np.isin(np.arange(len(keyframes.index)), (first, row)))
+        features[first : row + 1] = WITH_FINEST.describe(again, round(count), lambda _: None)
+    if count > TRACKED_FROM or _only_turns(
+        keyframes, before.xy[shared[:, 0]], own.xy[shared[:, 1]]
+    ):
+        features[row] = with_tracks(keyframes, row, features[row - 1], features[row])
+
+
+def _only_turns(keyframes: Keyframes, p: Array, q: Array) -> bool:
+    """Return whether a rotation of the camera explains putative matches, px [M, 2] each."""
+    if len(p) < MIN_INLIERS:
+        return False
+    height, width = keyframes.images.shape[1:3]
+    fit = fit_rotation_zoom(p[:JUDGED], q[:JUDGED], (width, height))
+    turned = fit.R[2, 2] < np.cos(np.radians(TURN_DEG))
+    return bool(turned and np.median(fit.residual_px) < TURN_PX)
 
 
 def pairs_with_earlier(
@@ -224,6 +251,7 @@ def pack_matches(features: list[Features], pairs: list[Pair]) -> dict[str, Any]:
     return {
         "xy": _concatenated([some.xy for some in features], np.float32),
         "descriptors": [some.descriptors for some in features],
+        "tracked": [some.tracked for some in features],
         "pairs": np.array([(pair.i, pair.j) for pair in pairs], np.int64),
         "inliers": _concatenated([pair.inliers for pair in pairs], np.int32),
     }
@@ -231,10 +259,10 @@ def pack_matches(features: list[Features], pairs: list[Pair]) -> dict[str, Any]:
 
 def unpack_matches(state: dict[str, Any]) -> tuple[list[Features], list[Pair]]:
     """Return the arguments of `pack_matches`."""
-    features = zip(_split(*state["xy"]), state["descriptors"], strict=True)
+    features = zip(_split(*state["xy"]), state["descriptors"], state["tracked"], strict=True)
     pairs = zip(state["pairs"].tolist(), _split(*state["inliers"]), strict=True)
     return (
-        [Features(xy=xy, descriptors=descriptors) for xy, descriptors in features],
+        [Features(xy=xy, descriptors=some, tracked=tracked) for xy, some, tracked in features],
         [Pair(i=i, j=j, inliers=some.astype(np.int64)) for (i, j), some in pairs],
     )
 

@@ -1,5 +1,8 @@
 """Poses while the video runs: each new keyframe is added to the reconstruction of the earlier ones.
 
+Keyframes are matched by SIFT. In a turn on the spot and on a fast drive, the features that it does
+not find again are tracked (KLT), unless `features` is set.
+
 The place grows while the camera moves, and the time per keyframe is bounded by the number of
 keyframes that are kept: for cameras, and for videos that are too long for `pose/colmap`. With
 `refine`, all poses are refined together at the end of the stream, as by `pose/colmap`.

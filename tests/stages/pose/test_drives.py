@@ -46,13 +46,14 @@ def feature_counts(shown: Keyframes, *batches: range) -> list[int]:
     features, sift = [Features.none()] * len(shown.index), SiftFrontEnd(fast=True)
     for rows in batches:
         match_new(sift, shown, features, np.array(rows), most=MOST, overlap=1, adaptive=True)
-    return [len(some) for some in features]
+    return [some.detected for some in features]
 
 
 def test_a_fast_car_is_followed_unless_the_number_of_features_is_fixed() -> None:
-    shown, truth = driven(6, 16)
-    views = grown(opened([]), shown)
+    (shown, truth), stage = driven(6, 16), opened([])
+    views = grown(stage, shown)
     assert np.array_equal(views.index, shown.index)
+    assert np.mean([some.tracked > 0 for some in stage._models.features]) > 0.5
     assert error_percent(views, truth) < BAR_PERCENT
     assert views.intrinsics[:, 0, 0] == pytest.approx(truth.path.focal_px[0], rel=0.02)
     fixed = opened([], features=MOST)
