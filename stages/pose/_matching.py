@@ -53,12 +53,10 @@ FEW_SHARED, WANTED_SHARED = 190, 330
 """Number of matches with the keyframe before below which a new one gets more features, and the
 number that these are to give. Measured medians: rooms and hand-held clips 280 to 360, KITTI 70 to
 180, rendered drives 60 to 190."""
-MOST_ADAPTED, FADING = 2000, 0.85
-"""Largest number of features that it gets, and the share that the next one has at least: a point
-needs three keyframes to give a pose."""
-TRACKED_FROM = 1500
-"""Number of needed features above which others are tracked as well. Below it, tracks take a fifth
-more time and leave the errors of rendered drives as they are."""
+MOST_ADAPTED, FADING = 1500, 0.85
+"""Largest number of features that are detected in it, and the share that the next one has at least:
+a point needs three keyframes to give a pose. Only where it needs more are features tracked as well;
+elsewhere, that takes a fifth more time and leaves the errors of rendered drives as they are."""
 TURN_DEG, TURN_PX, JUDGED = 1.0, 0.5, 100
 """Smallest angle of a turn on the spot, the largest median residual of its rotation, and the number
 of matches that this is fitted to. Measured in rendered rooms: 0.2 to 0.4 px in such turns, and
@@ -149,7 +147,7 @@ def _add_features(keyframes: Keyframes, features: list[Features], row: int, most
         first = 0 if row == 1 else row
         again = select(keyframes, np.isin(np.arange(len(keyframes.index)), (first, row)))
         features[first : row + 1] = WITH_FINEST.describe(again, round(count), lambda _: None)
-    if count > TRACKED_FROM or _only_turns(
+    if needed > MOST_ADAPTED or _only_turns(
         keyframes, before.xy[shared[:, 0]], own.xy[shared[:, 1]]
     ):
         features[row] = with_tracks(keyframes, row, features[row - 1], features[row])
@@ -159,8 +157,13 @@ def _only_turns(keyframes: Keyframes, p: Array, q: Array) -> bool:
     """Return whether a rotation of the camera explains putative matches, px [M, 2] each."""
     if len(p) < MIN_INLIERS:
         return False
+    p, q = p[:JUDGED], q[:JUDGED]
+    # A homography rules out most steps in a fraction of the time.
+    H, fits = cv2.findHomography(p, q, cv2.RANSAC, 2 * TURN_PX, maxIters=30)
+    if H is None or fits.mean() < 0.5:
+        return False
     height, width = keyframes.images.shape[1:3]
-    fit = fit_rotation_zoom(p[:JUDGED], q[:JUDGED], (width, height))
+    fit = fit_rotation_zoom(p, q, (width, height))
     turned = fit.R[2, 2] < np.cos(np.radians(TURN_DEG))
     return bool(turned and np.median(fit.residual_px) < TURN_PX)
 
