@@ -61,6 +61,8 @@ TURN_DEG, TURN_PX, JUDGED = 1.0, 0.5, 100
 """Smallest angle of a turn on the spot, the largest median residual of its rotation, and the number
 of matches that this is fitted to. Measured in rendered rooms: 0.2 to 0.4 px in such turns, and
 at least 0.5 px on three straight walks."""
+TURN_SIDE_PX = 640
+"""Longer side of the images of this measurement. In smaller ones, a step leaves less."""
 WITH_FINEST = SiftFrontEnd(fast=True, finest=True)
 
 
@@ -165,7 +167,8 @@ def _only_turns(keyframes: Keyframes, p: Array, q: Array) -> bool:
     height, width = keyframes.images.shape[1:3]
     fit = fit_rotation_zoom(p, q, (width, height))
     turned = fit.R[2, 2] < np.cos(np.radians(TURN_DEG))
-    return bool(turned and np.median(fit.residual_px) < TURN_PX)
+    most_px = TURN_PX * min(max(width, height) / TURN_SIDE_PX, 1)
+    return bool(turned and np.median(fit.residual_px) < most_px)
 
 
 def pairs_with_earlier(
