@@ -14,8 +14,10 @@ import numpy as np
 
 from pipeline.contract import Array
 
-__all__ = ["RotationZoom", "fit_rotation_zoom"]
+__all__ = ["LEAST_TURN_DEG", "RotationZoom", "fit_rotation_zoom"]
 
+LEAST_TURN_DEG = 1.0
+"""Rotation between two keyframes below which the camera does not turn."""
 FOCAL_PRIOR = (0.0, 0.5)
 """Mean and deviation of log(f / longer side): phones are near 0.8, COLMAP's guess is 1.2."""
 DISTORTION_DEVIATION = 0.03

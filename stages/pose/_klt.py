@@ -22,7 +22,7 @@ from stages.pose._refinement import smoothed
 
 spatial = later("scipy.spatial")
 
-__all__ = ["with_tracks"]
+__all__ = ["FEWEST_MATCHES", "with_tracks"]
 
 MOST = 300
 """Largest number of features that are tracked into a keyframe."""

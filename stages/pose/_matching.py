@@ -11,10 +11,9 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
-from stages._geometry.pure_rotation import fit_rotation_zoom
+from stages.pose._adaptive_features import add_features
 from stages.pose._features import Features, match
-from stages.pose._front_end import FrontEnd, PairMatches, SiftFrontEnd, strongest
-from stages.pose._klt import with_tracks
+from stages.pose._front_end import FrontEnd, PairMatches, strongest
 from stages.pose._places import select
 from stages.pose._retrieval import most_similar
 
@@ -49,21 +48,6 @@ CONFIDENCE, QUICK_CONFIDENCE = 0.9999, 0.99
 second, USAC finds as many inliers in 0.7 of the time."""
 TRIALS = 1500
 """Ample for 50 % inliers; pairs that need more cost the most and contribute little."""
-FEW_SHARED, WANTED_SHARED = 190, 330
-"""Number of matches with the keyframe before below which a new one gets more features, and the
-number that these are to give. Measured medians: rooms and hand-held clips 280 to 360, KITTI 70 to
-180, rendered drives 60 to 190."""
-MOST_ADAPTED, FADING = 1500, 0.85
-"""Largest number of features that are detected in it, and the share that the next one has at least:
-a point needs three keyframes to give a pose. Only where it needs more are features tracked as well;
-elsewhere, that takes a fifth more time and leaves the errors of rendered drives as they are."""
-TURN_DEG, TURN_PX, JUDGED = 1.0, 0.5, 100
-"""Smallest angle of a turn on the spot, the largest median residual of its rotation, and the number
-of matches that this is fitted to. Measured in rendered rooms: 0.2 to 0.4 px in such turns, and
-at least 0.5 px on three straight walks."""
-TURN_SIDE_PX = 640
-"""Longer side of the images of this measurement. In smaller ones, a step leaves less."""
-WITH_FINEST = SiftFrontEnd(fast=True, finest=True)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -121,10 +105,7 @@ def match_new(
 ) -> list[Pair]:
     """Set the `features` of `new` rows, `most` each; return their pairs with earlier keyframes.
 
-    If `adaptive`, one that shares little with the keyframe before it gets more features of fast
-    SIFT. A camera on a vehicle sees most things small at first, and in only a few keyframes.
-    If it shares very little, features of the keyframe before are also tracked into it. So they are
-    in a turn on the spot, where a point must last for many keyframes to show any parallax.
+    If `adaptive`, those that need more features get them; see `add_features`.
     """
     chosen = select(keyframes, np.isin(np.arange(len(keyframes.index)), new))
     found = front_end.describe(chosen, most, lambda _: None)
@@ -132,43 +113,10 @@ def match_new(
         features[row] = some
         follows = row > 0 and keyframes.shot[row - 1] == keyframes.shot[row]
         if adaptive and follows:
-            _add_features(keyframes, features, row, most)
+            add_features(keyframes, features, row, most)
     pairs = pairs_with_earlier(features, new.tolist(), overlap=overlap)
     _, matched = front_end.match(keyframes, features, pairs)
     return verify(matched, features, tick=lambda: None, quick=True)
-
-
-def _add_features(keyframes: Keyframes, features: list[Features], row: int, most: int) -> None:
-    """Give a new keyframe more than `most` features if it needs them."""
-    before, own = features[row - 1], features[row]
-    shared = match(before.first(most), own)
-    needed = most * WANTED_SHARED / max(len(shared), 1) if len(shared) < FEW_SHARED else 0
-    count = min(max(needed, FADING * before.detected), MOST_ADAPTED)
-    if count > most:
-        # Earlier ones have matches already, except for the very first.
-        first = 0 if row == 1 else row
-        again = select(keyframes, np.isin(np.arange(len(keyframes.index)), (first, row)))
-        features[first : row + 1] = WITH_FINEST.describe(again, round(count), lambda _: None)
-    if needed > MOST_ADAPTED or _only_turns(
-        keyframes, before.xy[shared[:, 0]], own.xy[shared[:, 1]]
-    ):
-        features[row] = with_tracks(keyframes, row, features[row - 1], features[row])
-
-
-def _only_turns(keyframes: Keyframes, p: Array, q: Array) -> bool:
-    """Return whether a rotation of the camera explains putative matches, px [M, 2] each."""
-    if len(p) < MIN_INLIERS:
-        return False
-    p, q = p[:JUDGED], q[:JUDGED]
-    # A homography rules out most steps in a fraction of the time.
-    H, fits = cv2.findHomography(p, q, cv2.RANSAC, 2 * TURN_PX, maxIters=30)
-    if H is None or fits.mean() < 0.5:
-        return False
-    height, width = keyframes.images.shape[1:3]
-    fit = fit_rotation_zoom(p, q, (width, height))
-    turned = fit.R[2, 2] < np.cos(np.radians(TURN_DEG))
-    most_px = TURN_PX * min(max(width, height) / TURN_SIDE_PX, 1)
-    return bool(turned and np.median(fit.residual_px) < most_px)
 
 
 def pairs_with_earlier(

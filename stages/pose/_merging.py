@@ -45,6 +45,7 @@ def merged_poses(
     """
     for extended, other in ((smaller, larger), (larger, smaller)):
         model = copy(extended.model)
+        # Not `turned`: places that meet in a turn are split because its points give no scale.
         mapper = mapper_of(PlaceModel(model, 0))
         matches = matches_between(extended, other, pairs)
         common = sum(mapper.register(one + 1) for one, _ in matches.most_common(TRIED))

@@ -18,6 +18,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
+from stages._geometry.pure_rotation import LEAST_TURN_DEG
 from stages._geometry.transforms import invert
 from stages.pose._adjustment import solve_locally
 from stages.pose._agreement import line_distances_px, posed_features
@@ -34,8 +35,6 @@ __all__ = ["contradicts_turn", "follow_turn", "is_supported", "restore_turns", "
 RADIUS = 0.08
 """Radius of a turn, as a share of the depth, below which it is on the spot. Measured in rendered
 rooms: COLMAP follows radii of 35 cm, most of 20 cm, and none of 10 cm."""
-LEAST_TURN_DEG = 1.0
-"""Rotation between two keyframes below which the camera does not turn."""
 NOISE_OF_POINT, NOISE_OF_IMAGE = 4.0, 25.0
 """Minimum parallax at the typical depth of a point, and of the widest pair of an image that adds
 any, in median residuals."""

@@ -15,12 +15,13 @@ from stages._geometry.transforms import align_cameras
 from stages.depth import multiview
 from stages.fuse import tsdf
 from stages.pose import _initialization
+from stages.pose._adaptive_features import WITH_FINEST
 from stages.pose._cameras import ANY_LENS
 from stages.pose._features import Features
 from stages.pose._front_end import SiftFrontEnd
 from stages.pose._lenses import Lenses
 from stages.pose._mapping import fill_database, map_beginning, map_incrementally
-from stages.pose._matching import WITH_FINEST, match_new
+from stages.pose._matching import match_new
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes
 from tests.stages.pose.test_real import followed

@@ -9,13 +9,14 @@ import pytest
 
 from pipeline.contract import Event, Loss
 from stages.pose import _growing_models, _mapping
+from stages.pose._adaptive_features import WITH_FINEST
 from stages.pose._cameras import ANY_LENS
 from stages.pose._doubts import Doubts
 from stages.pose._features import Features
 from stages.pose._fisheye import is_fisheye
 from stages.pose._growing_models import GrowingModels
 from stages.pose._lenses import Lenses
-from stages.pose._matching import WITH_FINEST, match_new
+from stages.pose._matching import match_new
 from stages.pose._model_arrays import ModelArrays
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, keyframes_of
