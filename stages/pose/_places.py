@@ -2,8 +2,8 @@
 
 A cut, lost tracking or a dark passage splits a video into parts. The largest part that can be
 reconstructed is the first place; what is left is tried again, together at first, then part by part.
-What still fails is reported with its times, or with the names of its files. Blank images are no
-place.
+What still fails is reported with its times, or with the names of its files. Blank images and a
+covered lens are no place.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import fields
 from typing import Any, Protocol, TypeVar
 
+import cv2
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
@@ -22,9 +23,10 @@ __all__ = ["FEWEST", "PosedPart", "join_places", "reconstruct_places", "select",
 
 FEWEST = 5
 """Minimum number of keyframes of each place after the first."""
-BLANK = 4.0
-"""Standard deviation of the pixel values below which an image shows nothing: fades, a covered lens.
-Compression noise of black video has 1."""
+BLANK, FAINT = 1.0, 3.0
+"""`_detail` below which an image shows nothing, and below which a few images are taken for a
+covered lens. Measured: sensor noise 0.6, something blurred 0.7, a cloth on the lens 2.5; rooms and
+streets 11 to 23, and an eighth of that where they are that much darker."""
 MOST_MISSING = 0.5
 """Share of a shot's keyframes without a pose above which the whole shot counts as missing."""
 
@@ -61,9 +63,8 @@ def reconstruct_places(
         PartNotMade: There is none; the reason is that for all keyframes together.
     """
     places = [reconstruct(keyframes, 0)]
-    # Every 16th pixel suffices.
-    visible = keyframes.images[:, ::4, ::4].std(axis=(1, 2, 3)) >= BLANK
-    todo = [_parts(keyframes, visible & ~np.isin(keyframes.index, places[0].index))]
+    detail = np.array([_detail(image) for image in keyframes.images])
+    todo = [_parts(keyframes, (detail >= BLANK) & ~np.isin(keyframes.index, places[0].index))]
     while todo:
         parts = todo.pop()
         if not parts:
@@ -75,10 +76,10 @@ def reconstruct_places(
         try:
             found = _further(select(keyframes, rows), len(places), reconstruct)
         except PartNotMade as error:
-            if len(parts) == 1:
-                lost(rows, str(error))
-            else:
+            if len(parts) > 1:
                 todo += [[part] for part in reversed(parts)]
+            elif rows.sum() >= FEWEST or detail[rows].max() >= FAINT:
+                lost(rows, str(error))
             continue
         places.append(found)
         todo.append(_parts(keyframes, rows & ~np.isin(keyframes.index, found.index)))
@@ -141,6 +142,13 @@ def with_largest(places: list[Array], count: int) -> Array:
     posed = np.flatnonzero(np.any(places, axis=0))
     before = np.maximum(np.searchsorted(posed, np.arange(count), side="right") - 1, 0)
     return max(places, key=np.count_nonzero)[posed[before]]
+
+
+def _detail(image: Array) -> float:
+    """Return the local contrast of an RGB image in gray levels, without noise and shading."""
+    gray = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
+    small = cv2.resize(gray, (80, 45), interpolation=cv2.INTER_AREA).astype(np.float32)
+    return float(np.std(small - cv2.blur(small, (5, 5))))
 
 
 def _further(keyframes: Keyframes, number: int, reconstruct: Callable[[Keyframes, int], P]) -> P:

@@ -15,11 +15,13 @@ from stages.pose._places import join_places, reconstruct_places, select, with_la
 from tests.support.scenes import alone, arc, trajectory_error
 from tests.support.scenes.shared_things import HALF_M, film_with
 
+TEXTURE = np.random.default_rng(0).integers(0, 256, (45, 80, 3), np.uint8)
+
 
 def keyframes(shots: list[int], images: np.ndarray | None = None) -> Keyframes:
     count = len(shots)
     return Keyframes(
-        images=np.tile(np.uint8([0, 50, 99]), (count, 2, 2, 1)) if images is None else images,
+        images=np.tile(TEXTURE, (count, 1, 1, 1)) if images is None else images,
         pts_ns=np.arange(count) * 1_000_000_000,
         index=np.arange(count),
         sharpness=np.ones(count, np.float32),
@@ -83,6 +85,23 @@ def test_what_cannot_be_made_is_named() -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("image", "count", "reported"),
+    [
+        pytest.param(np.full_like(TEXTURE, (0, 0, 255)), 6, False, id="no signal"),
+        pytest.param(np.indices(TEXTURE.shape)[1] + 40, 6, False, id="a blurred hand"),
+        pytest.param(TEXTURE // 24, 2, False, id="a cloth"),
+        pytest.param(TEXTURE // 24, 6, True, id="a dark room"),
+        pytest.param(TEXTURE, 2, True, id="a short shot"),
+    ],
+)
+def test_a_covered_lens_is_no_lost_place(image: np.ndarray, count: int, reported: bool) -> None:
+    images = np.array([TEXTURE] * 9 + [image] * count, np.uint8)
+    some, lost = keyframes([0] * 9 + [1] * count, images), list[str]()
+    reconstruct_places(some, Rooms({0: "hall", 1: None}), lambda _, why: lost.append(why))
+    assert len(lost) == reported
+
+
 def test_without_any_place_the_reason_is_that_of_the_whole() -> None:
     with pytest.raises(PartNotMade, match="no parallax"):
         Rooms({0: None, 1: None}).places([0] * 6 + [1] * 6)
@@ -97,7 +116,7 @@ def test_there_is_an_end_to_it() -> None:
 def test_selected_keyframes_are_whole() -> None:
     some = select(keyframes([0, 0, 1, 1]), np.array([False, True, True, False]))
     assert some.index.tolist() == [1, 2]
-    assert some.images.shape == (2, 2, 2, 3)
+    assert some.images.shape == (2, *TEXTURE.shape)
 
 
 def test_keyframes_without_a_pose_go_with_the_place_before_them() -> None:
