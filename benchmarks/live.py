@@ -4,7 +4,8 @@
     python -m benchmarks.live cuts [--only NAME ...] [-- OPTION ...]
     python -m benchmarks.live loop [--minutes 10] [-- OPTION ...]
 
-Options after `--` are those of `reel3d watch`, such as `splat.model=none`.
+Options after `--` are those of `reel3d watch`, such as `splat.model=none`. The films of other
+cameras (`live_films.VARIED`) only run if `--only` names them.
 
 The films of `tests/support/scenes/live.py` (640x360, 30 fps, H.264) are served over RTSP by a
 process of their own, after the camera has rested for 8 s. `reel3d watch` follows each with preset
@@ -240,7 +241,7 @@ def films(options: argparse.Namespace) -> int:
     print("| " + " | ".join(HEADS) + " |\n" + "|---" * len(HEADS) + "|", flush=True)
     kind = " ".join([f"{options.seconds:g} s", *options.words])
     failed = 0
-    for name in options.only or [*FILMS, *VARIED]:
+    for name in options.only or FILMS:
         case = Case(name=name, kind=kind)
         try:
             results = measured(
