@@ -6,6 +6,8 @@ bias every pose. They run often and need not be exact; this one runs once.
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
@@ -18,6 +20,7 @@ pycolmap = later("pycolmap")
 
 __all__ = [
     "CONVERGED",
+    "LOCAL_TRUST_RADIUS",
     "LOSS_SCALE_PX",
     "MEDIANS",
     "ROUGHLY_CONVERGED",
@@ -27,6 +30,7 @@ __all__ = [
     "loss_scale_px",
     "solve",
     "solve_locally",
+    "solve_quickly",
     "with_better_intrinsics",
 ]
 
@@ -51,6 +55,9 @@ ROUGHLY_CONVERGED = 1e-4
 """The same limit where the adjustment will be repeated. Measured on five films of growing places:
 the same errors, and a tenth less time for all poses. At 5e-4, the focal length of a sideways walk
 stayed 4 % off."""
+QUICKLY_CONVERGED, SAME_FOCAL = 2e-3, 2e-3
+"""The same where the focal length changes by less than this share: later iterations only change the
+weights of outliers. Without that condition, it stayed 14 % off on one of ten fast drives."""
 STEADY = 3e-6
 """Relative change of the parameters per iteration below which the adjustment of a growing model
 ends as well. Measured on a rendered tour: 21 instead of 35 iterations, and poses that differ by
@@ -61,6 +68,9 @@ held to keep the scale, as by COLMAP. After a turn on the spot it is noise, and 
 collapse the model: the scale is then left free, and restored afterwards."""
 LOCAL_STEPS, LOCALLY_CONVERGED = 15, 1e-3
 """`STEPS` and `CONVERGED` for a few images among fixed ones."""
+LOCAL_TRUST_RADIUS = 1e6
+"""Initial radius of Ceres' trust region there: the model is near its minimum, so steps need little
+damping. Measured in a turn on the spot: 5 instead of 8 iterations."""
 UNDAMPED_RADIUS = 1e8
 """Initial radius of Ceres' trust region for steps without damping; its default is 1e4."""
 ROUGH_STEPS = 5
@@ -207,6 +217,19 @@ def solve(
     return float(summary.ceres_summary.final_cost)
 
 
+def solve_quickly(model: pycolmap.Reconstruction, scale_px: float, **options: Any) -> float:
+    """Do what `solve` does, in fewer iterations if the focal length turns out to be right.
+
+    Those are not damped, so the images must determine the focal length.
+    """
+    before_px = [camera.mean_focal_length() for camera in model.cameras.values()]
+    loss = solve(model, scale_px, **options | {"converged": QUICKLY_CONVERGED, "damped": False})
+    after_px = [camera.mean_focal_length() for camera in model.cameras.values()]
+    if np.allclose(after_px, before_px, rtol=SAME_FOCAL):
+        return loss
+    return solve(model, scale_px, **options)
+
+
 def solve_locally(
     model: pycolmap.Reconstruction, image_ids: list[int], scale_px: float, *, poses: bool = True
 ) -> None:
@@ -225,6 +248,7 @@ def solve_locally(
         some.add_variable_point(point_id)
     options = _options(scale_px, LOCAL_STEPS, LOCALLY_CONVERGED)
     options.refine_rig_from_world = poses
+    options.ceres.solver_options.initial_trust_region_radius = LOCAL_TRUST_RADIUS
     pycolmap.create_default_ceres_bundle_adjuster(options, some, model).solve()
     most_px = pycolmap.IncrementalMapperOptions().filter_max_reproj_error
     pycolmap.ObservationManager(model).filter_points3D(most_px, 0, point_ids)

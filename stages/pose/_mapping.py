@@ -10,6 +10,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
+from stages.pose._adjustment import LOCAL_TRUST_RADIUS
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
 from stages.pose._fisheye import is_fisheye
@@ -49,10 +50,9 @@ GROWN = 1.4
 CONVERGED = 5e-4
 """Relative decrease of the loss per iteration below which the adjustments of a growing model end;
 COLMAP always runs all iterations."""
-LOCALLY_CONVERGED, LOCAL_TRUST_RADIUS = 3e-3, 1e6
-"""The same around a new image, whose points are adjusted again with the next ones, and the initial
-radius of Ceres' trust region there: the model is near its minimum, so steps need no damping.
-Measured on six films: the same errors as with `CONVERGED`, in 0.6 of the time."""
+LOCALLY_CONVERGED = 3e-3
+"""The same around a new image, whose points are adjusted again with the next ones. Measured on six
+films, with `LOCAL_TRUST_RADIUS`: the same errors as with `CONVERGED`, in 0.6 of the time."""
 LOCAL_IMAGES = 10
 """Number of images that are adjusted with a new one. Measured on a walk through four rooms, before
 its loop closes: 0.020 % of the path off, with COLMAP's 6 0.037 %."""

@@ -259,12 +259,13 @@ class PlaceMapper:
         )
 
     def _converge_with_new_points(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        """Do the work of `_refine` and `_converge` with a single adjustment."""
+        """Do the work of `_refine` and `_converge` for a `SMALL` model, in one adjustment."""
         mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
         mapper.tidy()
         mapper.complete()
         mapper.close()
-        self._converge(place, keyframes, ROUGHLY_CONVERGED)
+        self._refine_observations(place, keyframes)
+        self._adjust(place, keyframes, ROUGHLY_CONVERGED, quickly=True)
         place.refined_at, place.loop = place.converged_at, False
 
     def _converge(
@@ -274,6 +275,10 @@ class PlaceMapper:
             self._refine_observations(place, keyframes)
         self._adjust(place, keyframes, converged)
 
-    def _adjust(self, place: PlaceModel, keyframes: Keyframes, converged: float) -> None:
+    def _adjust(
+        self, place: PlaceModel, keyframes: Keyframes, converged: float, *, quickly: bool = False
+    ) -> None:
         stabilized = self._readouts.is_stabilized(keyframes, place.rows[-1])
-        place.converge(converged, refine_intrinsics=self._refines, stabilized=stabilized)
+        place.converge(
+            converged, refine_intrinsics=self._refines, stabilized=stabilized, quickly=quickly
+        )

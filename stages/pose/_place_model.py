@@ -12,7 +12,14 @@ import numpy as np
 from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import invert
-from stages.pose._adjustment import LOSS_SCALE_PX, ROUGHLY_CONVERGED, STEADY, loss_scale_px, solve
+from stages.pose._adjustment import (
+    LOSS_SCALE_PX,
+    ROUGHLY_CONVERGED,
+    STEADY,
+    loss_scale_px,
+    solve,
+    solve_quickly,
+)
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._cameras import clear_distortion, distortion_of
 from stages.pose._focal_length import determines_focal_length, focal_share, has_diverged
@@ -121,18 +128,24 @@ class PlaceModel:
 
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""
+        solver = solve_quickly if determines_focal_length(self.model) else solve
         self._adjust(
-            lambda refines: solve(
+            lambda refines: solver(
                 self.model,
                 self.loss_scale_px,
-                SETTLING,
+                steps=SETTLING,
                 refine_intrinsics=refine_intrinsics and refines,
                 refine_distortion=self.bent,
             )
         )
 
     def converge(
-        self, converged: float, *, refine_intrinsics: bool, stabilized: bool = False
+        self,
+        converged: float,
+        *,
+        refine_intrinsics: bool,
+        stabilized: bool = False,
+        quickly: bool = False,
     ) -> None:
         """Finish what the mapper's few iterations leave: wrong focal length and depth.
 
@@ -140,6 +153,7 @@ class PlaceModel:
         determine both distortion and focal length. Where they hardly determine the focal length
         itself, it is taken from a right angle in the scene, and held until the next call. A
         `stabilized` camera then gives no estimate at all, and begins with a usual lens.
+        `quickly` allows `solve_quickly`, for a model that will be adjusted again.
         """
         held_px = self.model.cameras[self.assumed].focal_length if self.assumed else 0.0
         self._assume(0)
@@ -149,11 +163,13 @@ class PlaceModel:
         self.model.update_point_3d_errors()
         self.loss_scale_px = loss_scale_px(self.model)
         undecided = not self.bent and 2 * self.judged_at <= count and self.judged_at < ENOUGH
+        # The test for distortion compares losses that differ by less.
+        quickly = quickly and not undecided and determines_focal_length(self.model)
 
         def solved(
             model: pycolmap.Reconstruction, converged: float, *, bent: bool, refines: bool = True
         ) -> float:
-            return solve(
+            return (solve_quickly if quickly else solve)(
                 model,
                 self.loss_scale_px,
                 refine_intrinsics=refine_intrinsics and refines,

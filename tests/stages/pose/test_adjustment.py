@@ -1,5 +1,7 @@
 """The last adjustment against rendered truth: observations, poses and given intrinsics."""
 
+from typing import Any
+
 import cv2
 import numpy as np
 import pycolmap
@@ -7,7 +9,7 @@ import pytest
 
 from pipeline.contract import Keyframes
 from stages._geometry.transforms import invert
-from stages.pose._adjustment import focal_deviation
+from stages.pose._adjustment import focal_deviation, solve, solve_quickly
 from stages.pose._cameras import cameras_for
 from stages.pose._front_end import SiftFrontEnd
 from stages.pose._mapping import fill_database, map_globally, triangulate
@@ -125,6 +127,23 @@ def test_a_straight_way_hardly_determines_the_focal_length(film: Truth) -> None:
     # Measured: 0.0007 and 0.0028.
     assert deviations[0] < MOST_DEVIATION
     assert deviations[1] > 2 * deviations[0]
+
+
+def test_only_a_model_with_the_right_focal_length_is_adjusted_quickly(film: Truth) -> None:
+    model, given = posed(film)
+    refine_observations(model, given.images)
+    options: dict[str, Any] = {
+        "refine_intrinsics": True,
+        "refine_distortion": False,
+        "keep_prior": False,
+    }
+    solve(model, 1.0, **options)
+    for factor, converges in ((1.0, False), (1.05, True)):
+        quick = pycolmap.Reconstruction(model)
+        quick.cameras[1].params = model.cameras[1].params * [factor, 1, 1]
+        excess = solve_quickly(quick, 0.1, **options) / solve(quick, 0.1, **options) - 1
+        assert excess < 0.02
+        assert (excess < 5e-4) == converges
 
 
 @pytest.mark.slow
