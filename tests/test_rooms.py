@@ -47,6 +47,9 @@ WAY_OF_A_PICTURE = (("_bitstream", "_datasets"), ("_video", "_images"), ("_file"
 SHARED_BY_STEPS = {
     # Disparity is flow between two views: the same network, weights, tiles and way back.
     ("depth/stereo.py", "stages.flow"),
+    # Loops between stretches are found and closed like those within one, but only the run folder
+    # still holds their images.
+    ("export/_loop_closure.py", "stages.pose"),
 }
 """Imports from one step into another."""
 

@@ -23,6 +23,7 @@ __all__ = [
     "scale_intrinsics",
     "unproject",
     "upright",
+    "without_scale",
     "y_up",
 ]
 
@@ -40,6 +41,13 @@ def invert(T: Array) -> Array:
     inverse[..., :3, 3] = -(R @ T[..., :3, 3:])[..., 0]
     inverse[..., 3, 3] = 1
     return inverse
+
+
+def without_scale(S: Array) -> Array:
+    """Return the rigid transforms [..., 4, 4] with the rotation and translation of similarities."""
+    T = S.copy()
+    T[..., :3, :3] /= np.cbrt(np.linalg.det(S[..., :3, :3]))[..., None, None]
+    return T
 
 
 def quaternion_wxyz(R: Array) -> Array:

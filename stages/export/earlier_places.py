@@ -5,7 +5,7 @@ write it, and needs `export/transforms`: all that it knows, it reads from the ca
 folders, so it continues after a restart.
 
 A way that is too long for one place leaves overlapping stretches. In the end, `joined/` beside the
-last one holds the trajectory and the cloud of all of them.
+last one holds the trajectory and the cloud of all of them, with the loops between them closed.
 """
 
 from __future__ import annotations
@@ -113,11 +113,9 @@ class Model(Stage[Config]):
         if len(way) == 1:
             return
         with publish_folder(self, JOINED, "whole way") as folder:
-            write_joined(way, folder)
+            content = self._write_way(way, folder)
         start_s, end_s = last.time_us[[0, -1]] / 1e6
-        self.warn(
-            f"the finished place shows only {start_s:.1f}-{end_s:.1f} s; {_described(way, JOINED)}"
-        )
+        self.warn(f"the finished place shows only {start_s:.1f}-{end_s:.1f} s; {JOINED}/ {content}")
 
     def _join_unfinished(self, root: Path) -> None:
         """Write each other way of several stretches, beside its last one."""
@@ -130,8 +128,28 @@ class Model(Stage[Config]):
             done += way
             if len(way) > 1:
                 with replacing_folder(place / JOINED) as folder:
-                    write_joined(way, folder)
-                self.warn(_described(way, (place / JOINED).relative_to(root).as_posix()))
+                    content = self._write_way(way, folder)
+                self.warn(f"{(place / JOINED).relative_to(root).as_posix()}/ {content}")
+
+    def _write_way(self, way: list[Stretch], folder: Path) -> str:
+        """Close the loops of a way and write it; return a description of what the folder holds."""
+        # Few runs need the libraries that it loads.
+        from stages.export._loop_closure import close_loops
+
+        closed = close_loops(way)
+        write_joined(closed.way, folder)
+        if closed.warning:
+            self.warn(closed.warning)
+        start_s, end_s = way[-1].time_us[0] / 1e6, way[0].time_us[-1] / 1e6
+        text = (
+            f"holds cloud and trajectory of {start_s:.1f}-{end_s:.1f} s, from {len(way)} stretches"
+        )
+        if closed.loop_s is None:
+            return f"{text} between which no loop was found"
+        return (
+            f"{text}; the camera returns at {closed.loop_s[1]:.1f} s to what it saw at "
+            f"{closed.loop_s[0]:.1f} s, which corrects a drift of {100 * closed.drift:.2g} % there"
+        )
 
     def _prune(self, root: Path) -> None:
         """Remove a folder if there are too many: the oldest of the small ones, else the oldest."""
@@ -149,14 +167,6 @@ class Model(Stage[Config]):
 def _stretches(folders: list[Path]) -> dict[Path, Stretch]:
     """Read the folders that have a trajectory."""
     return {one: Stretch.read(one) for one in folders if (one / TRAJECTORY).is_file()}
-
-
-def _described(way: list[Stretch], path: str) -> str:
-    start_s, end_s = way[-1].time_us[0] / 1e6, way[0].time_us[-1] / 1e6
-    return (
-        f"{path}/ holds cloud and trajectory of {start_s:.1f}-{end_s:.1f} s, from {len(way)} "
-        "stretches between which no loop is closed"
-    )
 
 
 def _keep(folder: Path, root: Path) -> None:

@@ -25,11 +25,16 @@ from stages.pose._same_place import shows_another_place
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "LEAST_COMMON",
     "LOOP",
+    "MOST_DRIFT",
+    "MOST_DRIFT_DEG",
     "RECENT",
+    "Located",
     "drifted_loop",
     "early_end",
     "end_times",
+    "fitted",
     "has_come_back",
     "jumps",
     "plausible",
@@ -63,7 +68,7 @@ JUMP_PX = 3 * POSE_ERROR_PX
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class _Located:
+class Located:
     """The pose of an image among the points of some others, and the N points that fit it."""
 
     images: list[int]
@@ -112,14 +117,14 @@ def drifted_loop(
     ]
     xy = xy.astype(np.float64)
     distant = [p for p in pairs if p.j - p.i > RECENT]
-    early = _fitted(*_matched_points(model, distant), xy, camera, seed)
+    early = fitted(*_matched_points(model, distant), xy, camera, seed)
     if early is None:
         return None
     near = [p for p in pairs if p.j - p.i <= RECENT]
     keypoint, xyz, observers = _matched_points(model, near)
     if len(keypoint) >= POSE_INLIERS and _agree(early.pose, xyz, xy[keypoint], camera):
         return None
-    tracked = _fitted(keypoint, xyz, observers, xy, camera, seed)
+    tracked = fitted(keypoint, xyz, observers, xy, camera, seed)
     recent = tracked or _turned(model, near, xy, camera, seed)
     if recent is None:
         return None
@@ -271,7 +276,7 @@ def _matched_points(
 
 def _turned(
     model: pycolmap.Reconstruction, pairs: list[Pair], xy: Array, camera: pycolmap.Camera, seed: int
-) -> _Located | None:
+) -> Located | None:
     """Return the pose of a camera that has turned on the spot since its last match; else None.
 
     What came into the picture meanwhile has no points, but then any depth will do.
@@ -288,18 +293,18 @@ def _turned(
     there, here = pair.inliers.T
     rays = before.camera.cam_from_img(np.array([before.point2D(k).xy for k in there.tolist()]))
     xyz = pose.inverse() * (depth * np.column_stack([rays, np.ones(len(rays))]))
-    found = _fitted(here.astype(np.int64), xyz, [[pair.i + 1]] * len(here), xy, camera, seed)
+    found = fitted(here.astype(np.int64), xyz, [[pair.i + 1]] * len(here), xy, camera, seed)
     return found if found and len(found.keypoint) >= FITS * len(here) else None
 
 
-def _fitted(
+def fitted(
     keypoint: Array,
     xyz: Array,
     observers: list[list[int]],
     xy: Array,
     camera: pycolmap.Camera,
     seed: int,
-) -> _Located | None:
+) -> Located | None:
     """Return the pose at which most keypoints [N] show their points [N, 3]; None if too few do."""
     if len(keypoint) < POSE_INLIERS:
         return None
@@ -312,7 +317,7 @@ def _fitted(
     fit = fit[np.unique(keypoint[fit], return_index=True)[1]]
     if len(fit) < POSE_INLIERS:
         return None
-    return _Located(
+    return Located(
         images=sorted({image_id for n in fit.tolist() for image_id in observers[n]}),
         pose=result["cam_from_world"],
         keypoint=keypoint[fit],

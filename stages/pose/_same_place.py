@@ -18,7 +18,14 @@ from stages.pose._posed_images import PosedImages
 
 pycolmap = later("pycolmap")
 
-__all__ = ["keep_one_place", "places_of", "show_one_place", "shows_another_place"]
+__all__ = [
+    "FOUND_IN_ONE",
+    "is_confirmed",
+    "keep_one_place",
+    "places_of",
+    "show_one_place",
+    "shows_another_place",
+]
 
 LINKED = 0.45
 """Share of common points from which neighboring views of a shot belong together without a test.
@@ -53,9 +60,7 @@ def show_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes, second:
         second: Whether a keyframe belongs to the second group, bool [K].
     """
     posed = PosedImages.of(model, keyframes)
-    second = second[posed.keyframe]
-    found = _found(posed, ~second, second)
-    return len(found) >= LEAST_CELLS and bool(found.mean() >= FOUND)
+    return is_confirmed(posed, second[posed.keyframe])
 
 
 def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:
@@ -63,6 +68,12 @@ def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, ro
     posed = PosedImages.of(model, keyframes)
     found = posed.found_around(posed.keyframe != row, posed.keyframe == row)
     return _contradicts(found, FOUND_IN_ONE)
+
+
+def is_confirmed(posed: PosedImages, second: Array, least: float = FOUND) -> bool:
+    """Return whether the images confirm that some views, bool [V], show the place of the others."""
+    found = _found(posed, ~second, second)
+    return len(found) >= LEAST_CELLS and bool(found.mean() >= least)
 
 
 def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Array]:

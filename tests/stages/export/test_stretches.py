@@ -42,6 +42,14 @@ def test_they_are_in_the_world_of_the_last_and_nothing_is_there_twice(tmp_path: 
     assert set(cloud.rgb[cloud.xyz[:, 0] > 9.95, 0].tolist()) == {10}
 
 
+def test_a_return_adds_nothing_but_the_back_of_what_is_thin(tmp_path: Path) -> None:
+    first, far = stretch(0, 10), stretch(30, 40)
+    assert isinstance(first.points, Points)
+    back = replace(first, points=replace(first.points, normals=-first.points.normals))
+    write_joined([first, far, first, back], tmp_path)
+    assert len(read_ply(tmp_path / "points.ply").xyz) == 3000
+
+
 def test_other_places_and_poses_that_disagree_are_not_joined() -> None:
     last, before = stretch(10, 20), stretch(5, 15)
     bent = before.T_world_camera.copy()

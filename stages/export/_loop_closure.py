@@ -1,0 +1,197 @@
+"""Closes the loops between the stretches of a long way: its cameras move, and its clouds with them.
+
+All cameras form one pose graph, in which each stretch keeps its shape as far as possible. A point
+follows the nearest cameras that face it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import cv2
+import numpy as np
+from scipy import sparse
+from scipy.spatial import cKDTree
+
+from pipeline.contract import Array, Views
+from pipeline.errors import UsageError
+from stages._geometry.transforms import invert, without_scale
+from stages._rendering.run_cameras import RunCameras
+from stages.export._stretches import Cloud, Stretch, cameras_of, point_spacing
+from stages.pose._loops import twins_warning
+from stages.pose._pose_graph import PoseGraph, covisible
+from stages.pose._revisits import OrientedPoints, Revisit, SurfaceView, find_revisits, may_return
+
+__all__ = ["ClosedWay", "close_loops"]
+
+EVERY, MOST_VIEWS = 2, 1000
+"""Stride of the cameras that are compared, and their largest number; each takes up to 0.4 MB."""
+ANCHORS = 20_000
+"""Approximate number of points of a cloud whose correction is computed; others take the nearest."""
+FARTHER = 2.0
+"""Distance up to which a point follows a camera, as a multiple of that of the nearest one."""
+IN_VIEW, UNSEEN = np.cos(np.radians(40)), 100
+"""Cosine of the angle from its axis up to which a camera counts as showing a point, and the factor
+on the distance of one that does not."""
+TRACKED = 300
+"""Number of points that the pose of a camera in its stretch counts as being determined by."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClosedWay:
+    """The result of `close_loops`."""
+
+    way: list[Stretch]
+    loop_s: tuple[float, float] | None
+    """Times of both ends of the loop with the most drift; None if none was closed."""
+    drift: float
+    """Distance by which that corrects its end, as a share of the way around it."""
+    warning: str
+    """About views that look the same but close no loop; empty if there are none."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Pictures:
+    """The K images of a stretch."""
+
+    K: Array
+    """float64 [K, 3, 3] px."""
+    read: Callable[[int], Array]
+    """Returns one of them, RGB uint8 [H, W, 3]."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Anchors:
+    """A points of a cloud, and which of its K cameras they follow."""
+
+    xyz: Array
+    """float64 [A, 3]."""
+    weight: sparse.csr_array
+    """float [K, A]; each column sums to 1."""
+    depth: float
+    """Median distance from the nearest of these cameras."""
+
+
+def close_loops(way: list[Stretch]) -> ClosedWay:
+    """Return a `way_to` with its loops closed; its last camera stays where it is.
+
+    A way that never comes near itself takes no time. Stretches without a cloud or without their
+    images close no loop, but are corrected.
+    """
+    time_us, poses, owner = cameras_of(way)
+    nodes = np.arange(len(poses))[::-1][:: max(EVERY, -(-len(poses) // MOST_VIEWS))][::-1]
+    # Loops within a stretch are closed already.
+    end_us = np.array([one.time_us[-1] for one in way])[owner[nodes]]
+    compared = may_return(poses[nodes]) & (time_us[nodes] > end_us[:, None])
+    needed = compared.any(axis=0) | compared.any(axis=1)
+    views: dict[int, SurfaceView] = {}
+    for number, stretch in enumerate(way):
+        own = np.flatnonzero(needed & (owner[nodes] == number))
+        rows = np.searchsorted(stretch.time_us, time_us[nodes[own]])
+        views.update(zip(own.tolist(), _described(stretch, rows), strict=False))
+    loops, twins = (
+        [replace(one, early=int(nodes[one.early]), late=int(nodes[one.late])) for one in found]
+        for found in find_revisits(views, compared, poses[nodes])
+    )
+    warning = ""
+    if twins:
+        early_ns, late_ns = (1000 * time_us[[twins[0].early, twins[0].late]]).tolist()
+        warning = twins_warning((early_ns, late_ns))
+    if not loops:
+        return ClosedWay(way=way, loop_s=None, drift=0.0, warning=warning)
+    most = max(loops, key=lambda one: one.drift)
+    loop_s = time_us[most.early] / 1e6, time_us[most.late] / 1e6
+    return ClosedWay(way=_closed(way, loops), loop_s=loop_s, drift=most.drift, warning=warning)
+
+
+def _pictures(stretch: Stretch) -> _Pictures | None:
+    """Return the images of a stretch; None if some are missing."""
+    views = stretch.views
+    if isinstance(views, Views):
+        return _Pictures(K=views.intrinsics, read=views.images.__getitem__)
+    if views is None:
+        return None
+    try:
+        cameras = RunCameras.read(views)
+    except UsageError:
+        return None
+    paths = [views / "images" / Path(name).name for name in cameras.files]
+    if len(paths) != len(stretch.time_us) or not all(path.is_file() for path in paths):
+        return None
+    return _Pictures(
+        K=cameras.intrinsics,
+        read=lambda row: cv2.imread(str(paths[row]), cv2.IMREAD_COLOR_RGB),
+    )
+
+
+def _described(stretch: Stretch, rows: Array) -> list[SurfaceView]:
+    """Return some views of a stretch; none without its cloud or its images."""
+    pictures = _pictures(stretch) if len(rows) else None
+    if pictures is None or (cloud := stretch.cloud()) is None:
+        return []
+    xyz, normals, _ = cloud
+    spacing = point_spacing(cKDTree(xyz, balanced_tree=False))
+    surface = OrientedPoints(xyz=xyz, normals=normals, spacing=spacing)
+    poses = stretch.T_world_camera
+    return [
+        SurfaceView.of(partial(pictures.read, row), pictures.K[row], poses[row], surface)
+        for row in rows.tolist()
+    ]
+
+
+def _closed(way: list[Stretch], loops: list[Revisit]) -> list[Stretch]:
+    """Return the stretches after distributing the drift that some loops between cameras show."""
+    time_us, poses, _ = cameras_of(way)
+    anchors = [_anchors(stretch) for stretch in way]
+    depth = float(np.median([one.depth for one in anchors if one]))
+    graph = PoseGraph(poses, [depth] * len(poses))
+    nodes = [np.searchsorted(time_us, stretch.time_us) for stretch in way]
+    for stretch, node, some in zip(way, nodes, anchors, strict=True):
+        T = stretch.T_world_camera
+        seen = some.weight.sign() if some else sparse.csr_array(np.ones((len(T), 0)))
+        own = seen.sum(axis=1)
+        for (i, j), count in covisible(seen).items():
+            points = max(TRACKED * count / max(own[i], own[j], 1), 1)
+            graph.connect(node[i], node[j], invert(T[i]) @ T[j], points)
+    for loop in loops:
+        graph.connect(loop.early, loop.late, loop.T_early_late, loop.points, loop.scale)
+    graph.fix(len(poses) - 1, poses[-1])
+    solved = graph.solve()
+    return [
+        replace(
+            stretch,
+            T_world_camera=without_scale(solved[node]),
+            bend=some and partial(_bent, some, solved[node] @ invert(stretch.T_world_camera)),
+        )
+        for stretch, node, some in zip(way, nodes, anchors, strict=True)
+    ]
+
+
+def _anchors(stretch: Stretch) -> _Anchors | None:
+    """Return some points of a stretch with their cameras; None without a cloud."""
+    if (cloud := stretch.cloud()) is None:
+        return None
+    xyz, normals = (one[:: len(one) // ANCHORS + 1] for one in cloud[:2])
+    distance = np.empty((len(stretch.time_us), len(xyz)), np.float32)
+    for row, T in enumerate(stretch.T_world_camera):
+        rays = xyz - T[:3, 3]
+        length = np.linalg.norm(rays, axis=1)
+        shown = (np.sum(rays * normals, axis=1) < 0) & (rays @ T[:3, 2] > IN_VIEW * length)
+        distance[row] = np.where(shown, length, UNSEEN * length)
+    nearest = np.maximum(distance.min(axis=0), np.finfo(np.float32).tiny)
+    weight = np.maximum(FARTHER - distance / nearest, 0)
+    weight /= weight.sum(axis=0)
+    return _Anchors(xyz=xyz, weight=sparse.csr_array(weight), depth=float(np.median(nearest)))
+
+
+def _bent(anchors: _Anchors, corrections: Array, cloud: Cloud) -> Cloud:
+    """Return a cloud after the similarities [K, 4, 4] that correct its cameras."""
+    xyz, normals, rgb = cloud
+    blended = (anchors.weight.T @ corrections[:, :3].reshape(-1, 12)).reshape(-1, 3, 4)
+    S = blended[cKDTree(anchors.xyz).query(xyz)[1]]
+    normals = np.einsum("nij,nj->ni", S[:, :, :3], normals)
+    normals /= np.maximum(np.linalg.norm(normals, axis=1, keepdims=True), np.finfo(float).tiny)
+    return np.einsum("nij,nj->ni", S[:, :, :3], xyz) + S[:, :, 3], normals, rgb
