@@ -29,8 +29,10 @@ from benchmarks.live_films import FOLDER, Filmed, surface
 from benchmarks.live_run import CLOUD, TRAJECTORY, Processes, Usage
 from benchmarks.live_score import FEWEST, WITHIN_M, Trajectory
 from pipeline.contract import Array
+from pipeline.contract.places import JOINED, earlier_places
 from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import align_cameras
+from stages.export._stretches import Stretch, way_to, write_joined
 from tests.support.paths import ROOT
 from tests.support.scenes import cloud_score, encode
 from tests.support.scenes.misleading import Scene
@@ -48,6 +50,7 @@ from tests.support.scenes.shading import shade
 from tests.support.scenes.staged import Staged
 
 ROOMS, ROOMS_AND_BACK, FPS = 60, 16, 10
+OPEN = "joined-without-loops"
 RENDERED = 5
 """Rooms that exist at once: that of the camera and those ahead."""
 
@@ -129,9 +132,13 @@ def f_scores(place: Path, film: Filmed) -> list[float]:
 
 def print_places(out: Path, film: Filmed) -> None:
     """Print a row for each place of a run folder."""
+    earlier = [Stretch.read(place) for place in earlier_places(out)]
+    if len(way := way_to(Stretch.read(out), earlier)) > 1:
+        (out / OPEN).mkdir(exist_ok=True)
+        write_joined(way, out / OPEN)
     print("| place | from, to s | views | error % | F-score of a room: median, least |")
     print("|---|---|---|---|---|")
-    for place in [out, out / "joined", *sorted(out.glob("places/*"))]:
+    for place in [out, out / JOINED, out / OPEN, *sorted(out.glob("places/*"))]:
         if (place / CLOUD).exists() and not (place / CLOUD).is_symlink():
             cameras, scores = (
                 Trajectory(place / TRAJECTORY, film),

@@ -18,12 +18,19 @@ from scipy.spatial import cKDTree
 
 from pipeline.contract import Array, Views
 from pipeline.errors import UsageError
-from stages._geometry.transforms import invert, without_scale
+from stages._geometry.transforms import invert, rotation_angle_deg, without_scale
 from stages._rendering.run_cameras import RunCameras
 from stages.export._stretches import Cloud, Stretch, cameras_of, point_spacing
 from stages.pose._loops import twins_warning
 from stages.pose._pose_graph import PoseGraph, covisible
-from stages.pose._revisits import OrientedPoints, Revisit, SurfaceView, find_revisits, may_return
+from stages.pose._revisits import (
+    OrientedPoints,
+    Revisit,
+    SurfaceView,
+    find_revisits,
+    has_drifted,
+    may_return,
+)
 
 __all__ = ["ClosedWay", "close_loops"]
 
@@ -38,6 +45,9 @@ IN_VIEW, UNSEEN = np.cos(np.radians(40)), 100
 on the distance of one that does not."""
 TRACKED = 300
 """Number of points that the pose of a camera in its stretch counts as being determined by."""
+IN_A_TURN = 0.1
+"""Smallest share of these in a turn, where most drift arises. Measured errors with 0, 0.1 and 1:
+0.25, 0.32 and 0.50 % of the path with a wrong lens; 0.56, 0.16 and 0.11 % if the drift is even."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,10 +55,11 @@ class ClosedWay:
     """The result of `close_loops`."""
 
     way: list[Stretch]
-    loop_s: tuple[float, float] | None
-    """Times of both ends of the loop with the most drift; None if none was closed."""
+    loop_ns: tuple[int, int] | None
+    """Times of both ends of the loop with the most drift; None if none was found."""
     drift: float
-    """Distance by which that corrects its end, as a share of the way around it."""
+    """Distance by which that corrects its end, as a share of the way around it; 0 if the
+    stretches fit as they are."""
     warning: str
     """About views that look the same but close no loop; empty if there are none."""
 
@@ -96,15 +107,18 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
         [replace(one, early=int(nodes[one.early]), late=int(nodes[one.late])) for one in found]
         for found in find_revisits(views, compared, poses[nodes])
     )
-    warning = ""
-    if twins:
-        early_ns, late_ns = (1000 * time_us[[twins[0].early, twins[0].late]]).tolist()
-        warning = twins_warning((early_ns, late_ns))
+
+    def ends_ns(loop: Revisit) -> tuple[int, int]:
+        return 1000 * int(time_us[loop.early]), 1000 * int(time_us[loop.late])
+
+    warning = twins_warning(ends_ns(twins[0])) if twins else ""
     if not loops:
-        return ClosedWay(way=way, loop_s=None, drift=0.0, warning=warning)
+        return ClosedWay(way=way, loop_ns=None, drift=0.0, warning=warning)
+    if not has_drifted(loops):
+        return ClosedWay(way=way, loop_ns=ends_ns(loops[0]), drift=0.0, warning=warning)
     most = max(loops, key=lambda one: one.drift)
-    loop_s = time_us[most.early] / 1e6, time_us[most.late] / 1e6
-    return ClosedWay(way=_closed(way, loops), loop_s=loop_s, drift=most.drift, warning=warning)
+    closed = _closed(way, loops)
+    return ClosedWay(way=closed, loop_ns=ends_ns(most), drift=most.drift, warning=warning)
 
 
 def _pictures(stretch: Stretch) -> _Pictures | None:
@@ -134,7 +148,7 @@ def _described(stretch: Stretch, rows: Array) -> list[SurfaceView]:
         return []
     xyz, normals, _ = cloud
     spacing = point_spacing(cKDTree(xyz, balanced_tree=False))
-    surface = OrientedPoints(xyz=xyz, normals=normals, spacing=spacing)
+    surface = OrientedPoints(xyz=xyz.astype(np.float32), normals=normals, spacing=spacing)
     poses = stretch.T_world_camera
     return [
         SurfaceView.of(partial(pictures.read, row), pictures.K[row], poses[row], surface)
@@ -155,7 +169,8 @@ def _closed(way: list[Stretch], loops: list[Revisit]) -> list[Stretch]:
         own = seen.sum(axis=1)
         for (i, j), count in covisible(seen).items():
             points = max(TRACKED * count / max(own[i], own[j], 1), 1)
-            graph.connect(node[i], node[j], invert(T[i]) @ T[j], points)
+            step = invert(T[i]) @ T[j]
+            graph.connect(node[i], node[j], step, points * _certainty(step, depth))
     for loop in loops:
         graph.connect(loop.early, loop.late, loop.T_early_late, loop.points, loop.scale)
     graph.fix(len(poses) - 1, poses[-1])
@@ -168,6 +183,13 @@ def _closed(way: list[Stretch], loops: list[Revisit]) -> list[Stretch]:
         )
         for stretch, node, some in zip(way, nodes, anchors, strict=True)
     ]
+
+
+def _certainty(step: Array, depth: float) -> float:
+    """Return the weight of a step [4, 4]: the share of parallax in its squared image motion."""
+    parallax = np.sum(step[:3, 3] ** 2) / depth**2 + np.finfo(float).tiny
+    turned = np.radians(rotation_angle_deg(step[:3, :3])) ** 2
+    return max(float(parallax / (parallax + turned)), IN_A_TURN)
 
 
 def _anchors(stretch: Stretch) -> _Anchors | None:

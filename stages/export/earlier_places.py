@@ -144,12 +144,13 @@ class Model(Stage[Config]):
         text = (
             f"holds cloud and trajectory of {start_s:.1f}-{end_s:.1f} s, from {len(way)} stretches"
         )
-        if closed.loop_s is None:
+        if closed.loop_ns is None:
             return f"{text} between which no loop was found"
-        return (
-            f"{text}; the camera returns at {closed.loop_s[1]:.1f} s to what it saw at "
-            f"{closed.loop_s[0]:.1f} s, which corrects a drift of {100 * closed.drift:.2g} % there"
-        )
+        early_s, late_s = (ns / 1e9 for ns in closed.loop_ns)
+        text += f"; at {late_s:.1f} s the camera returns to what it saw at {early_s:.1f} s"
+        if not closed.drift:
+            return f"{text}, without drift"
+        return f"{text}, and a drift of {100 * closed.drift:.2g} % of that way is corrected"
 
     def _prune(self, root: Path) -> None:
         """Remove a folder if there are too many: the oldest of the small ones, else the oldest."""

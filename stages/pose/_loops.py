@@ -31,6 +31,7 @@ __all__ = [
     "MOST_DRIFT_DEG",
     "RECENT",
     "Located",
+    "agree",
     "drifted_loop",
     "early_end",
     "end_times",
@@ -122,14 +123,14 @@ def drifted_loop(
         return None
     near = [p for p in pairs if p.j - p.i <= RECENT]
     keypoint, xyz, observers = _matched_points(model, near)
-    if len(keypoint) >= POSE_INLIERS and _agree(early.pose, xyz, xy[keypoint], camera):
+    if len(keypoint) >= POSE_INLIERS and agree(early.pose, xyz, xy[keypoint], camera):
         return None
     tracked = fitted(keypoint, xyz, observers, xy, camera, seed)
     recent = tracked or _turned(model, near, xy, camera, seed)
     if recent is None:
         return None
     for one, other in ((early, recent), (recent, early)):
-        if _agree(other.pose, one.xyz, xy[one.keypoint], camera):
+        if agree(other.pose, one.xyz, xy[one.keypoint], camera):
             return None
     _, a, b = np.intersect1d(early.keypoint, recent.keypoint, return_indices=True)
     ratio = (early.pose * early.xyz)[a, 2] / (recent.pose * recent.xyz)[b, 2]
@@ -253,7 +254,7 @@ def twins_warning(pts_ns: tuple[int, int]) -> str:
     )
 
 
-def _agree(pose: pycolmap.Rigid3d, xyz: Array, xy: Array, camera: pycolmap.Camera) -> bool:
+def agree(pose: pycolmap.Rigid3d, xyz: Array, xy: Array, camera: pycolmap.Camera) -> bool:
     """Return whether a pose shows enough of some points [N, 3] at their keypoints [N, 2]."""
     error_px = np.linalg.norm(camera.img_from_cam(pose * xyz) - xy, axis=1)
     return bool(np.mean(error_px < POSE_ERROR_PX) >= FITS)

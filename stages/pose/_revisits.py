@@ -16,25 +16,32 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array
-from stages._geometry.transforms import invert, project, rotation_angle_deg, without_scale
+from pipeline.errors import later
+from stages._geometry.transforms import invert, rotation_angle_deg, without_scale
 from stages._rendering.point_renderer import LARGEST_DISC_PX, splat
 from stages.pose._cameras import given_camera
 from stages.pose._fast_sift import fast_sift
 from stages.pose._features import Features, match
 from stages.pose._front_end import LARGE_PX
-from stages.pose._loops import MOST_DRIFT, MOST_DRIFT_DEG, fitted
+from stages.pose._loops import MOST_DRIFT, MOST_DRIFT_DEG, agree, fitted
 from stages.pose._posed_images import PosedImages
 from stages.pose._refinement import smoothed
 from stages.pose._retrieval import most_similar
 from stages.pose._same_place import FOUND_IN_ONE, is_confirmed
 
-__all__ = ["OrientedPoints", "Revisit", "SurfaceView", "find_revisits", "may_return"]
+pycolmap = later("pycolmap")
+
+__all__ = ["OrientedPoints", "Revisit", "SurfaceView", "find_revisits", "has_drifted", "may_return"]
 
 FEATURES, RETRIEVED = 700, 3
 """Number of features of a view, and of the early views that a late one is matched with."""
 NEAR, ALIGNED_DEG = MOST_DRIFT + 0.2, MOST_DRIFT_DEG + 45
 """Largest distance of two views that are compared, as a share of the way between them, and largest
 angle between their axes."""
+SHORTEST = 2.0
+"""Shortest way around a loop, as a multiple of the depth. A camera that moves less keeps its points
+in sight. Measured on two such real clips: focal lengths that differ by 1 and 3 % then make loops
+less exact than the poses."""
 SHRUNK = 2
 """Ratio of the size of an image to that of its depth map."""
 STEEPEST = 0.15
@@ -50,7 +57,7 @@ class OrientedPoints:
     """N points of a surface in the world."""
 
     xyz: Array
-    """float [N, 3]."""
+    """float32 [N, 3]."""
     normals: Array
     """float [N, 3], unit length."""
     spacing: float
@@ -59,12 +66,15 @@ class OrientedPoints:
     def behind(self, xy: Array, K: Array, T_world_camera: Array, size: tuple[int, int]) -> Array:
         """Return what pixels [M, 2] show in the frame of their camera, [M, 3]; NaN if unknown."""
         T = invert(T_world_camera)
-        uv, z = (one.astype(np.float32) for one in project(self.xyz, K, T))
-        with np.errstate(divide="ignore"):
+        # Several times as fast as `project`, for a million points.
+        seen = cv2.transform(self.xyz[None], K @ T[:3])[0]
+        z = seen[:, 2].copy()
+        with np.errstate(divide="ignore", invalid="ignore"):
+            uv = seen[:, :2] / (SHRUNK * z[:, None])
             radius = np.clip(np.float32(self.spacing * K[0, 0] / SHRUNK) / z, 0, LARGEST_DISC_PX)
         shape = size[1] // SHRUNK + 1, size[0] // SHRUNK + 1
         index = np.full(shape, -1, np.int32)
-        splat(uv / SHRUNK, z, radius, np.full(shape, np.inf, np.float32), index)
+        splat(uv, z, radius, np.full(shape, np.inf, np.float32), index)
         column, row = (xy // SHRUNK).astype(np.int64).T
         hit = index[row, column]
         point, normal = self.xyz[hit] @ T[:3, :3].T + T[:3, 3], self.normals[hit] @ T[:3, :3].T
@@ -89,6 +99,11 @@ class SurfaceView:
     features: Features
     xyz: Array
     """float64 [N, 3], in the frame of the camera."""
+
+    @property
+    def depth(self) -> float:
+        """Median depth of the features; infinite without any."""
+        return float(np.median(self.xyz[:, 2])) if len(self.xyz) else np.inf
 
     @classmethod
     def of(
@@ -125,6 +140,8 @@ class Revisit:
     """Number of matches that fit."""
     drift: float
     """Distance from there to its former pose, as a share of the way between both views."""
+    fitted_before: bool
+    """Whether the former pose shows these matches at their keypoints too."""
 
 
 def may_return(T_world_camera: Array) -> Array:
@@ -147,13 +164,19 @@ def find_revisits(
     """
     found, way = list[Revisit](), _way_lengths(T_world_camera)
     for late in sorted(views):
-        earlier = [i for i in np.flatnonzero(compared[:, late]).tolist() if i in views]
+        far = way[late] - way > SHORTEST * views[late].depth
+        earlier = [i for i in np.flatnonzero(compared[:, late] & far).tolist() if i in views]
         words = [views[i].features.words for i in earlier]
         for n in most_similar(views[late].features.words, words, RETRIEVED):
             found += filter(None, [_located(views, earlier[n], late, way)])
     kept = _supported(_consistent(found, views, way))
     closed = {one.late for one in kept}
     return kept, _supported([one for one in found if one.late not in closed])
+
+
+def has_drifted(loops: list[Revisit]) -> bool:
+    """Return whether the poses contradict some loops; otherwise, closing them only adds noise."""
+    return bool(_supported([one for one in loops if not one.fitted_before]))
 
 
 def _located(views: dict[int, SurfaceView], early: int, late: int, way: Array) -> Revisit | None:
@@ -183,6 +206,7 @@ def _located(views: dict[int, SurfaceView], early: int, late: int, way: Array) -
     if not is_confirmed(posed, np.array([False, True]), FOUND_IN_ONE):
         return None
     moved = np.linalg.norm((a.T_world_camera @ T - b.T_world_camera)[:3, 3])
+    former = pycolmap.Rigid3d((invert(b.T_world_camera) @ a.T_world_camera)[:3])
     return Revisit(
         early=early,
         late=late,
@@ -190,6 +214,7 @@ def _located(views: dict[int, SurfaceView], early: int, late: int, way: Array) -
         scale=scale,
         points=len(pose.keypoint),
         drift=float(moved / (way[late] - way[early])),
+        fitted_before=agree(former, pose.xyz, xy[pose.keypoint], cameras[1]),
     )
 
 
@@ -205,7 +230,7 @@ def _consistent(found: list[Revisit], views: dict[int, SurfaceView], way: Array)
         circles = (np.abs(way[[other.early, other.late]] - ends).sum() for other in kept)
         around = np.array([ends[1] - ends[0], *circles])
         apart = invert(located) @ without_scale(np.stack(corrections) @ T_world_late)
-        slack = SLACK * np.median(early.xyz[:, 2])
+        slack = SLACK * early.depth
         near = np.linalg.norm(apart[:, :3, 3], axis=1) <= MOST_DRIFT * around + slack
         most_deg = MOST_DRIFT_DEG * np.minimum(around / around[0], 1) + SLACK_DEG
         if np.all(near & (rotation_angle_deg(apart[:, :3, :3]) <= most_deg)):

@@ -44,10 +44,10 @@ def filmed() -> tuple[Staged, np.ndarray, np.ndarray]:
     return film, images, np.stack([film.depth(i, 160) for i in range(COUNT)])
 
 
-def drifted(yaw_rad: float = 0.15, grown: float = 1.15, sinks_m: float = 0.0) -> np.ndarray:
+def drifted(yaw_rad: float = 0.15, grown: float = 1.15) -> np.ndarray:
     """Return similarities from camera to world that drift evenly, by so much in all."""
     true = filmed()[0].T_world_camera
-    error = rigid(turn(yaw=yaw_rad / COUNT), np.array([0, sinks_m / COUNT, 0]))
+    error = rigid(turn(yaw=yaw_rad / COUNT), np.zeros(3))
     error[:3, :3] *= grown ** (1 / COUNT)
     poses = [true[0]]
     for step in np.linalg.inv(true[:-1]) @ true[1:]:
@@ -104,7 +104,7 @@ def test_cameras_and_cloud_are_corrected_by_the_true_room_alone(tmp_path: Path) 
     poses, true = drifted(), filmed()[0].T_world_camera
     assert trajectory_error(without_scale(poses), true).percent > 0.7
     whole, unfinished = exported(tmp_path, poses)
-    assert "the camera returns at" in whole
+    assert "% of that way is corrected" in whole
     assert "without the final checks" in unfinished
     closed = read_trajectory(tmp_path / "joined/trajectory.tum")[1]
     assert trajectory_error(closed, true).percent < 0.2
@@ -131,16 +131,23 @@ def test_what_drift_cannot_explain_is_reported_and_not_closed(tmp_path: Path) ->
     np.testing.assert_allclose(joined, without_scale(poses), atol=1e-4)
 
 
+def test_poses_that_fit_the_loops_stay_as_they_are() -> None:
+    way = way_of(drifted(yaw_rad=0.002, grown=1))
+    closed = close_loops(way)
+    assert closed.loop_ns is not None
+    assert (closed.way, closed.drift) == (way, 0)
+
+
 def test_the_same_thing_in_other_surroundings_closes_no_loop() -> None:
     images = filmed()[1].copy()
     middle = np.s_[RETURNED:, 50:130, 100:220]
     images[RETURNED:] = filmed()[1][RETURNED:, ::-1]
     images[middle] = filmed()[1][middle]
     closed = close_loops(way_of(drifted(), images))
-    assert (closed.loop_s, closed.warning) == (None, "")
+    assert (closed.loop_ns, closed.warning) == (None, "")
 
 
 def test_a_single_view_closes_no_loop() -> None:
     images = filmed()[1].copy()
     images[RETURNED:-1] = 0
-    assert close_loops(way_of(drifted(), images)).loop_s is None
+    assert close_loops(way_of(drifted(), images)).loop_ns is None
