@@ -37,8 +37,10 @@ class Coverage:
         missing = np.flatnonzero(~np.isin(dropped, self._covered_ns))
         for gap in np.split(dropped[missing] / 1e9, np.flatnonzero(np.diff(missing) > 1) + 1):
             if len(gap) >= FEWEST:
-                self._count += 1
-                self._gaps = [*self._gaps, f"{gap[0]:.1f}-{gap[-1]:.1f} s"][:LISTED]
+                self._add(gap[0], gap[-1])
+        if len(dropped) == len(self._pts_ns) >= FEWEST:
+            # The poses were so far behind that the states in between were replaced.
+            self._add(dropped[-1] / 1e9, keyframes.pts_ns[0] / 1e9)
         self._pts_ns = keyframes.pts_ns.copy()
         self._covered_ns = np.intersect1d(self._covered_ns, self._pts_ns)
 
@@ -57,3 +59,7 @@ class Coverage:
     def restore(self, state: list[Any]) -> None:
         """Continue from a snapshot."""
         self._pts_ns, self._covered_ns, self._gaps, self._count = state
+
+    def _add(self, start_s: float, end_s: float) -> None:
+        self._count += 1
+        self._gaps = [*self._gaps, f"{start_s:.1f}-{end_s:.1f} s"][:LISTED]

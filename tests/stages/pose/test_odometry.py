@@ -10,6 +10,7 @@ from pipeline.errors import PartNotMade
 from stages._geometry.static_camera import static_share
 from stages._geometry.transforms import invert
 from stages.pose import odometry
+from stages.pose._coverage import Coverage
 from stages.pose._places import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.stages.pose.test_pose import keyframes_of
@@ -170,6 +171,16 @@ def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframe
     start_s, end_s = both.pts_ns[[16, 21]] / 1e9
     lost = [event.what for event in events if isinstance(event, Loss)]
     assert lost == [f"the place at {start_s:.1f}-{end_s:.1f} s"]
+
+
+@pytest.mark.parametrize("first", [9, 13])
+def test_keyframes_that_never_arrive_are_a_gap(keyframes: Keyframes, first: int) -> None:
+    coverage = Coverage()
+    coverage.update(so_far(keyframes, 10))
+    coverage.cover(keyframes.pts_ns[:10])
+    coverage.update(select(keyframes, keyframes.index >= first))
+    start_s, end_s = keyframes.pts_ns[[9, first]] / 1e9
+    assert coverage.gaps == (f"{start_s:.1f}-{end_s:.1f} s" if first > 9 else "")
 
 
 @pytest.mark.slow
