@@ -89,7 +89,7 @@ class _Anchors:
 def close_loops(way: list[Stretch]) -> ClosedWay:
     """Return a `way_to` with its loops closed; its last camera stays where it is.
 
-    A way that never comes near itself takes no time. Stretches without a cloud or without their
+    No image is read if the way never comes near itself. Stretches without a cloud or without their
     images close no loop, but are corrected.
     """
     time_us, poses, owner = cameras_of(way)

@@ -150,7 +150,10 @@ class Model(Stage[Config]):
         text += f"; at {late_s:.1f} s the camera returns to what it saw at {early_s:.1f} s"
         if not closed.drift:
             return f"{text}, without drift"
-        return f"{text}, and a drift of {100 * closed.drift:.2g} % of that way is corrected"
+        return (
+            f"{text}, and a drift of {100 * closed.drift:.2g} % of that way is corrected there; "
+            "some may remain in between"
+        )
 
     def _prune(self, root: Path) -> None:
         """Remove a folder if there are too many: the oldest of the small ones, else the oldest."""
