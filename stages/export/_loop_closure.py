@@ -76,7 +76,7 @@ class _Pictures:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Anchors:
-    """A points of a cloud, and which of its K cameras they follow."""
+    """Some points of a cloud, A in number, and which of its K cameras they follow."""
 
     xyz: Array
     """float64 [A, 3]."""

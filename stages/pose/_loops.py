@@ -25,7 +25,6 @@ from stages.pose._same_place import shows_another_place
 pycolmap = later("pycolmap")
 
 __all__ = [
-    "LEAST_COMMON",
     "LOOP",
     "MOST_DRIFT",
     "MOST_DRIFT_DEG",
