@@ -6,7 +6,8 @@ The other benchmarks of growing places have one room for each kind of motion, an
 chosen on those. Here each kind is filmed in other rooms. Every tenth frame of 30 a second is a
 keyframe, compressed as JPEG, and they arrive one by one with the options of preset live. With
 `--readout-ms`, the camera has a rolling shutter; with `--stabilized`, four times the tremor and an
-optical stabilizer. `--uncorrected` leaves these as they are.
+optical stabilizer. `--uncorrected` leaves these as they are. With `--file`, the options are those
+of `reel3d run pose.model=odometry`, and the finished places count.
 
 A place is wrong if, in its last state, its focal length is off by more than 5 % or its trajectory
 by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once; with a shutter, 0.5.
@@ -146,23 +147,26 @@ def keyframes_of(
     return keyframes, some
 
 
-def measure(case: Case, readout_s: float, *, stabilized: bool, corrected: bool) -> Result:
+def measure(
+    case: Case, readout_s: float, *, stabilized: bool, corrected: bool, file: bool
+) -> Result:
     """Follow a film."""
     whole = KINDS[case.kind](seed := int(case.name))
     if stabilized:
         whole = unsteady(whole, STABILIZED_TREMOR, seed + 5)
     keyframes, truth = keyframes_of(whole, readout_s, stabilized=stabilized)
     stage = odometry.Model(
-        odometry.Config(growth=1, rolling_shutter=corrected, stabilizer=corrected)
+        odometry.Config(growth=2 if file else 1, rolling_shutter=corrected, stabilizer=corrected)
     )
     stage.open(Context(threads=1))
     first, places, cpu_s = 0, list[Views](), 0.0
     for count in range(2, len(truth) + 1):
         some = select(keyframes, keyframes.index < count)
+        some = replace(some, growing=not (file and count == len(truth)))
         start_s = time.process_time()
-        views = stage.process(some)
+        made = stage.process(some)
         cpu_s += time.process_time() - start_s
-        if isinstance(views, Views):
+        for views in [made] if isinstance(made, Views) else made or ():
             first = first or count
             places = [one for one in places if not np.isin(one.index, views.index).any()] + [views]
     scores = [
@@ -209,6 +213,7 @@ def main() -> None:
     parser.add_argument("--readout-ms", type=float, default=0)
     parser.add_argument("--stabilized", action="store_true")
     parser.add_argument("--uncorrected", action="store_true")
+    parser.add_argument("--file", action="store_true")
     arguments = parser.parse_args()
     seeds = range(FIRST_SEED, FIRST_SEED + arguments.rooms)
     cases = [Case(kind=kind, name=str(seed)) for kind in arguments.only for seed in seeds]
@@ -217,6 +222,7 @@ def main() -> None:
         readout_s=arguments.readout_ms / 1000,
         stabilized=arguments.stabilized,
         corrected=not arguments.uncorrected,
+        file=arguments.file,
     )
     results = measured(arguments.results, Result, cases, run)
     print(

@@ -11,6 +11,7 @@ from __future__ import annotations
 from copy import copy, deepcopy
 from dataclasses import astuple, replace
 from functools import partial
+from itertools import takewhile
 from typing import Any, Self
 
 import numpy as np
@@ -59,7 +60,7 @@ from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._readouts import Readouts
 from stages.pose._refinement import SmoothedImages
 from stages.pose._same_place import show_one_place
-from stages.pose._turns import contradicts_turn, turns_on_the_spot
+from stages.pose._turns import contradicts_turn, turns_away, turns_on_the_spot
 from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
@@ -109,7 +110,8 @@ class GrowingModels(PlaceMapper):
             overlap: Number of neighbors that each keyframe is matched to, on either side.
             angle_deg: Minimum triangulation angle of the initial pair.
             refine_intrinsics: Whether given intrinsics may change.
-            exact: Whether all states are to be exact, not only those that are `refined`.
+            exact: Whether all states are to be exact, not only those that are `refined`. They also
+                are from the first wide turn on the spot on, which takes about a fifth more time.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
             adaptive: Whether keyframes get more of these where they need them; see `match_new`.
@@ -242,6 +244,7 @@ class GrowingModels(PlaceMapper):
             "places": [place.snapshot() for place in self._places],
             "tried": [*astuple(self._attempts), self._tried_join_at],
             "twins": self.twins,
+            "has_turned": self._has_turned,
         }
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -252,7 +255,7 @@ class GrowingModels(PlaceMapper):
     def _restore(self, state: dict[str, Any], keyframes: Keyframes) -> None:
         if not np.isin(state["index"], keyframes.index).all():
             return
-        self.index = state["index"]
+        self.index, self._has_turned = state["index"], state["has_turned"]
         self._recorded, self.pairs = unpack_matches(state)
         self._readouts.restore(state["readouts"])
         self._lenses.restore(state["lenses"])
@@ -278,7 +281,7 @@ class GrowingModels(PlaceMapper):
             self._recorded, self.pairs, self._lenses = [], [], Lenses(self._lenses.given)
             self._smooth = SmoothedImages()
             self._readouts.clear()
-            self._attempts, self._tried_join_at = Attempts(), 0
+            self._attempts, self._tried_join_at, self._has_turned = Attempts(), 0, False
             new = np.arange(len(keyframes.index))
         self.index = keyframes.index
         if now != list(range(len(now))):
@@ -319,8 +322,25 @@ class GrowingModels(PlaceMapper):
                 self._places.remove(place)
                 self._places.append(place)
                 self._lenses.update(place.model)
-                return True
+                if not self._exact and turns_away(place.model, row + 1, pairs):
+                    self._repeat_turn(place, keyframes, row)
+                return row in place.rows
         return False
+
+    def _repeat_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
+        """Become exact, and add the keyframes of the turn on the spot up to `row` again.
+
+        Measured on eight look-arounds: two are split and one is 0.5 % off without repeating them.
+        """
+        newest = reversed(place.rows[FIRST:].tolist())
+        turn = sorted(takewhile(lambda one: turns_on_the_spot(place.model, one + 1), newest))
+        self._has_turned = True
+        place.take_out(turn)
+        if len(place.rows) <= SMALL:
+            self._converge_with_new_points(place, keyframes, int(place.rows[-1]))
+            self._lenses.update(place.model)
+        for one in turn:
+            self._register(keyframes, one)
 
     def _register_in(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -433,6 +453,10 @@ class GrowingModels(PlaceMapper):
         """Add what a first model left out, and its turns; return whether its points will last."""
         lenses = deepcopy(self._lenses)
         self._lenses.update(place.model)
+        first = int(place.rows[0])
+        if not self._exact and set(partners(self.pairs, first)) - self._posed():
+            # The turn began earlier.
+            self._has_turned = turns_on_the_spot(place.model, first + 1)
         for one in range(row, place.rows[0] - 1, -1):
             if one not in place.rows:
                 self._register_earlier(place, keyframes, one, row)

@@ -58,7 +58,9 @@ class PlaceMapper:
         readouts: Readouts,
     ) -> None:
         """Start without keyframes."""
-        self._exact, self._front_end, self._seed = exact, front_end, seed
+        self._always_exact, self._front_end, self._seed = exact, front_end, seed
+        self._has_turned = False
+        """Whether a wide turn on the spot has made the models exact."""
         self._refines = True
         self._lenses = Lenses(lens)
         self._smooth = SmoothedImages()
@@ -73,6 +75,11 @@ class PlaceMapper:
         """By image id; empty for a global shutter without a stabilizer."""
         self.pairs: list[Pair] = []
         """Verified matches."""
+
+    @property
+    def _exact(self) -> bool:
+        """Whether each keyframe is refined at once. A wide turn on the spot needs that."""
+        return self._always_exact or self._has_turned
 
     def _with_turns(self, place: PlaceModel, keyframes: Keyframes) -> PlaceModel:
         """Return a place that was made from its poses, with the points of its turns added."""

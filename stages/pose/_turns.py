@@ -30,7 +30,14 @@ from stages.pose._window import FITS, LocalWindow, nearest_images, world_rays
 
 pycolmap = later("pycolmap")
 
-__all__ = ["contradicts_turn", "follow_turn", "is_supported", "restore_turns", "turns_on_the_spot"]
+__all__ = [
+    "contradicts_turn",
+    "follow_turn",
+    "is_supported",
+    "restore_turns",
+    "turns_away",
+    "turns_on_the_spot",
+]
 
 RADIUS = 0.08
 """Radius of a turn, as a share of the depth, below which it is on the spot. Measured in rendered
@@ -52,6 +59,8 @@ NEGLIGIBLE_PX = 0.02
 SUPPORTED = 0.25
 """Share of the matches of an image that must have a point if these all have little parallax.
 Measured with a tenth: the scale doubled."""
+DWINDLED = 0.5
+"""The same share below which a turn on the spot leaves the known points behind."""
 COMPLETE, RESTORED_PX = 0.8, 0.2
 """Share of its matches with a point below which an image of a restored model gets more, and their
 minimum parallax."""
@@ -80,6 +89,12 @@ def turns_on_the_spot(model: pycolmap.Reconstruction, image_id: int) -> bool:
     xyz = [model.point3D(one.point3D_id).xyz for one in image.get_observation_points2D()[::4]]
     depth = np.median(np.linalg.norm(np.array(xyz) - image.projection_center(), axis=1))
     return bool(np.linalg.norm(step[:3, 3]) < RADIUS * angle * depth)
+
+
+def turns_away(model: pycolmap.Reconstruction, image_id: int, pairs: list[Pair]) -> bool:
+    """Return whether an image turns on the spot, and most of what it matches has no point."""
+    few = model.image(image_id).num_points3D < DWINDLED * _matched(image_id, pairs)
+    return few and turns_on_the_spot(model, image_id)
 
 
 def follow_turn(

@@ -1,4 +1,4 @@
-"""A live camera turns on the spot: it is followed where the images allow it, and only there."""
+"""A camera turns on the spot: it is followed where the images allow it, and only there."""
 
 import subprocess
 import sys
@@ -46,8 +46,8 @@ def filmed(radius_m: float, jitter: float = 1.0, seed: int = 20) -> tuple[Keyfra
     return keyframes, whole.T_world_camera[frames]
 
 
-def opened(reports: list[object] | None = None) -> odometry.Model:
-    stage = odometry.Model(odometry.Config(growth=1, refine=True))
+def opened(reports: list[object] | None = None, growth: float = 1) -> odometry.Model:
+    stage = odometry.Model(odometry.Config(growth=growth, refine=growth == 1))
     stage.open(Context(threads=1, report=([] if reports is None else reports).append))
     return stage
 
@@ -168,6 +168,24 @@ def test_a_turn_goes_on_from_a_snapshot() -> None:
     first.process(select(keyframes, keyframes.index < 18))
     second.restore(first.snapshot())
     assert_whole(followed(second, keyframes), keyframes, truth)
+
+
+@pytest.mark.parametrize("start", [0, TURN.start])
+def test_a_file_is_followed_through_a_turn_as_well(start: int) -> None:
+    """Also by a worker that takes over in the turn."""
+    keyframes, truth = filmed(0.05)
+    keyframes = select(keyframes, keyframes.index >= start)
+    first, second = opened(growth=2), opened(growth=2)
+    first.process(select(keyframes, keyframes.index < 18))
+    second.restore(first.snapshot())
+    assert_whole(followed(second, replace(keyframes, growing=False)), keyframes, truth)
+
+
+def test_a_short_turn_does_not_slow_a_file_down() -> None:
+    (keyframes, _), stage = filmed(0.05), opened(growth=2)
+    for stop, exact in ((TURN.start + 2, False), (TURN.start + 8, True)):
+        stage.process(select(keyframes, keyframes.index < stop))
+        assert stage.snapshot()["has_turned"] == exact
 
 
 def test_a_turn_still_connects_the_place_with_half_of_its_keyframes() -> None:
