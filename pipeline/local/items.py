@@ -17,6 +17,7 @@ __all__ = [
     "ahead_of_clip",
     "close_items",
     "is_events",
+    "is_full",
     "is_growing",
     "is_provisional",
     "only",
@@ -89,8 +90,14 @@ def is_growing(item: Messages) -> bool:
 
 
 def is_provisional(item: Messages) -> bool:
-    """Return whether a later item will hold everything that this one does."""
-    return is_growing(item) and (Views not in item or item[Views].provisional)
+    """Return whether a later item may replace this one; the poses report keyframes they miss."""
+    views = item.get(Views)
+    return is_growing(item) and (views is None or (views.provisional and not views.full))
+
+
+def is_full(item: Messages) -> bool:
+    """Return whether later states of a place may lack the older keyframes of this one."""
+    return any(getattr(message, "full", False) for message in item.values())
 
 
 def is_events(item: Messages) -> bool:

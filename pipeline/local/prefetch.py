@@ -32,9 +32,10 @@ class Prefetch(Iterator[T], Generic[T]):
 
     Closing it stops the thread and closes the upstream generator; an exception of the upstream
     is raised in the consumer. Where the queue is full, an item for which `replaced` returns True is
-    dropped in favor of a newer such item. Those for which `small` returns True do not count, and
-    never wait. With a `niceness`, the upstream gives way to other threads, as do the processes that
-    it starts.
+    dropped in favor of a newer such item. One for which `kept` returns True replaces such an item
+    too, and the oldest of these waits beside the queue. Those for which `small` returns True do not
+    count, and never wait. With a `niceness`, the upstream gives way to other threads, as do the
+    processes that it starts.
     """
 
     def __init__(
@@ -44,11 +45,12 @@ class Prefetch(Iterator[T], Generic[T]):
         name: str = "prefetch",
         *,
         replaced: Callable[[T], bool] | None = None,
+        kept: Callable[[T], bool] | None = None,
         small: Callable[[T], bool] | None = None,
         niceness: int = 0,
     ) -> None:
         self._depth, self._niceness = depth, niceness
-        self._replaced, self._small = replaced, small
+        self._replaced, self._kept, self._small = replaced, kept, small
         self._queue: deque[T | _End] = deque()
         self._changed = threading.Condition()
         """Guards the queue."""
@@ -96,12 +98,18 @@ class Prefetch(Iterator[T], Generic[T]):
     def _make_room(self, item: T | _End) -> bool:
         """Return whether an item may be added, after dropping one that it replaces."""
         counted = [n for n, waiting in enumerate(self._queue) if self._counts(waiting)]
+        kept = [n for n in counted if self._is_kept(self._queue[n])]
+        counted = [n for n in counted if n not in kept[:1]]
         if len(counted) < self._depth or not self._counts(item):
             return True
-        replaces = self._replaceable(item) and self._replaceable(self._queue[counted[-1]])
+        newer = self._replaceable(item) or self._is_kept(item)
+        replaces = newer and self._replaceable(self._queue[counted[-1]])
         if replaces:
             del self._queue[counted[-1]]
         return replaces
+
+    def _is_kept(self, item: T | _End) -> bool:
+        return self._kept is not None and not isinstance(item, _End) and self._kept(item)
 
     def _counts(self, item: T | _End) -> bool:
         return self._small is None or isinstance(item, _End) or not self._small(item)

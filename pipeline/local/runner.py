@@ -44,6 +44,7 @@ from pipeline.local.items import (
     ahead_of_clip,
     close_items,
     is_events,
+    is_full,
     is_growing,
     is_provisional,
     only,
@@ -133,9 +134,9 @@ class LocalRunner:
             items = only(items, wanted, growing=self.live or len(later) > 1)
             if self.live and len(later) == 1:
                 items = self._noting_the_end(items)
-            outdated = is_provisional if len(later) > 1 else is_growing
-            replaced, small = (outdated, is_events) if self.live else (None, None)
-            items = Prefetch(items, 1, "place", replaced=replaced, small=small, niceness=niceness)
+            outdated, full = (is_provisional, is_full) if len(later) > 1 else (is_growing, None)
+            rules = {"replaced": outdated, "kept": full, "small": is_events} if self.live else {}
+            items = Prefetch(items, 1, "place", niceness=niceness, **rules)
             if len(later) > 1:
                 # Splats take all the time that is left.
                 self._place.append(items)

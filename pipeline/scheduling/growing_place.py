@@ -4,10 +4,10 @@ While the stream runs, a stage may return a state of the place with a clip: mess
 whole place as known so far. A state passes through the parts of the chain one after the other: the
 `sections` of the reconstruction (poses, depth, surface), then the splats. Each part works on one
 state, while another may wait. For a camera a newer one replaces it, so there are at most two states
-a part, whatever the delay, and no clip waits for them; only `archived` ones are kept. While none
-waits, splats receive the last one again, as long as they improve. For a file all are reconstructed,
-in order, so that the result does not depend on the speed of the workers; splats are trained once,
-at the end.
+a part, whatever the delay, and no clip waits for them; only `archived` and `full` ones are kept.
+While none waits, splats receive the last one again, as long as they improve. For a file all are
+reconstructed, in order, so that the result does not depend on the speed of the workers; splats are
+trained once, at the end.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ class _State:
     messages: Outputs = field(default_factory=Outputs)
     archived: bool = False
     """Whether later states may lack its views, so that none replaces it before the splats."""
+    full: bool = False
+    """Whether later states may lack its older keyframes."""
 
 
 @dataclass(eq=False)
@@ -106,14 +108,14 @@ class GrowingPlace:
             return 0.0
         return max((part.delay_s for part in self._reconstruction), default=0.0)
 
-    def add(self, item: WorkItem, messages: Outputs) -> None:
-        """Add the state that a stage returned with a clip."""
+    def add(self, item: WorkItem, messages: Outputs, *, full: bool) -> None:
+        """Add the state that a stage returned with a clip; see `Keyframes.full`."""
         if self._ended or item.number <= self._newest:
             # The stage was restarted, and returns it again.
             self._release(messages)
             return
         self._newest = item.number
-        self._enter(self._parts[0], _State(messages))
+        self._enter(self._parts[0], _State(messages, full=full))
 
     def done(self, task: Task, outputs: Outputs) -> None:
         """Add what a stage made of a state, and pass it on."""
@@ -199,11 +201,17 @@ class GrowingPlace:
         return next((part for part in self._parts if part.task is task), None)
 
     def _enter(self, part: _Part, state: _State) -> None:
-        outdated = part.waiting and (part is self._splats or not part.waiting[-1].archived)
-        if self.info.live and outdated:
+        if self.info.live and part.waiting and not self._keeps_last(part):
             self._release(part.waiting.pop().messages)
         part.waiting.append(state)
         self._advance(part)
+
+    def _keeps_last(self, part: _Part) -> bool:
+        """Return whether no newer state replaces the last one that waits for a part."""
+        last = part.waiting[-1]
+        # Poses that stay too slow would fill the memory. They report what they miss.
+        overrun = part is self._parts[0] and len(part.waiting) > 1
+        return part is not self._splats and (last.archived or (last.full and not overrun))
 
     def _advance(self, part: _Part) -> None:
         """Offer the next task, unless one is under way."""

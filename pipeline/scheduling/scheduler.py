@@ -345,8 +345,8 @@ class Scheduler:
             dataflow.grown(task, outputs)
         else:
             self._count(task, result, again=again)
-            if grown and task.item is not None:
-                dataflow.growing.add(task.item, outputs)
+            if isinstance(outcome, Processed) and grown and task.item is not None:
+                dataflow.growing.add(task.item, outputs, full=outcome.full)
                 outputs = {}
             if isinstance(outcome, Processed) and outcome.snapshot_saved:
                 dataflow.snapshot_saved(stage, task.place)

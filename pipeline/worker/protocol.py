@@ -261,6 +261,8 @@ class Processed:
     """Whether the results are a state of a growing place."""
     archived: bool = False
     """Whether later states may lack its views, see `Views.archived`."""
+    full: bool = False
+    """Whether later states may lack its older keyframes, see `Keyframes.full`."""
     improving: bool = False
     """Whether the same state would give better results next time, see `Splats.improving`."""
 

@@ -237,6 +237,7 @@ class StageHost:
                     snapshot_saved=self._own and self._save(request),
                     growing=any(getattr(message, "growing", False) for message in messages),
                     archived=any(getattr(message, "archived", False) for message in messages),
+                    full=any(getattr(message, "full", False) for message in messages),
                     improving=any(getattr(message, "improving", False) for message in messages),
                 )
 

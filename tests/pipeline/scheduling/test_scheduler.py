@@ -474,12 +474,18 @@ def test_stages_and_user_hear_that_the_place_of_a_camera_is_late(
     assert caplog.text.count("film: the place is more than 5 s behind the camera") == warnings
 
 
-def test_no_later_state_replaces_an_archived_one(tmp_path: Path) -> None:
-    states = states_of_depth(tmp_path, {"depth/scripted": 6.0}, "pose.archived=[11,12]")
+@pytest.mark.parametrize("mark", ["pose.archived", "keyframe.full"])
+def test_no_later_state_replaces_an_archived_or_full_one(mark: str, tmp_path: Path) -> None:
+    states = states_of_depth(tmp_path, {"depth/scripted": 6.0}, f"{mark}=[11,12]")
     views = [views for views, _ in states]
     assert {11, 12} < set(views)
     assert views == sorted(views)
     assert len(views) < 10, "others are replaced"
+
+
+def test_only_one_full_state_is_kept_for_slow_poses(tmp_path: Path) -> None:
+    states = states_of_depth(tmp_path, {"pose/growing": 6.0}, "keyframe.full=[9,10]")
+    assert {9, 10} & {views for views, _ in states} == {9}
 
 
 @pytest.mark.parametrize(("passes", "loses"), [(3, 0.0), (10**9, 0.0), (10**9, 0.1)])

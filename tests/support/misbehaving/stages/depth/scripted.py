@@ -1,6 +1,7 @@
 """Depth out of the colors."""
 
 import os
+import time
 from pathlib import Path
 
 from pipeline.contract import DepthMaps, Options, Resources, Stage, Views
@@ -14,6 +15,7 @@ class Config(Options):
     """Whether it fails unless Ray has assigned a GPU to its process."""
     calls: str = ""
     """File that gets a line for each state of a growing place: its views and `Context.delay_s`."""
+    sleep_s: float = 0.0
 
 
 class Model(Stage[Config]):
@@ -29,5 +31,6 @@ class Model(Stage[Config]):
         if self.config.calls and views.growing:
             with Path(self.config.calls).open("a") as file:
                 print(len(views.images), self.context.delay_s(), file=file)
+        time.sleep(self.config.sleep_s)
         self.measure("share", self.context.share)
         return DepthMaps(depth=views.images.mean(-1, dtype="float32"))

@@ -9,6 +9,8 @@ from pipeline.contract import Frames, Keyframes, Options, Stage
 
 class Config(Options):
     remembers: bool = True
+    full: tuple[int, ...] = ()
+    """Numbers of keyframes with which a state is `full`."""
 
 
 class Model(Stage[Config]):
@@ -38,6 +40,7 @@ class Model(Stage[Config]):
             sharpness=np.ones(len(index), np.float32),
             shot=np.zeros(len(index), np.int32),
             growing=growing,
+            full=growing and len(index) in self.config.full,
         )
 
     def snapshot(self) -> Any:

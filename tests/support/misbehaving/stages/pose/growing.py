@@ -37,7 +37,7 @@ class Model(scripted.Model):
         moved = np.float32(self._states % 1009 if self.config.counts else 0)
         archived = keyframes.growing and len(keyframes.index) in self.config.archived
         return tuple(
-            replace(views, points=views.points + moved, archived=archived)
+            replace(views, points=views.points + moved, archived=archived, full=keyframes.full)
             for views in super().process(keyframes)
         )
 
