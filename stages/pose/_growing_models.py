@@ -323,12 +323,13 @@ class GrowingModels(PlaceMapper):
                 self._places.append(place)
                 self._lenses.update(place.model)
                 if not self._exact and turns_away(place.model, row + 1, pairs):
-                    self._repeat_turn(place, keyframes, row)
-                return row in place.rows
+                    self._repeat_turn(place, keyframes)
+                    return row in self._posed()
+                return True
         return False
 
-    def _repeat_turn(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
-        """Become exact, and add the keyframes of the turn on the spot up to `row` again.
+    def _repeat_turn(self, place: PlaceModel, keyframes: Keyframes) -> None:
+        """Become exact, and add the newest keyframes again, as far as they turn on the spot.
 
         Measured on eight look-arounds: two are split and one is 0.5 % off without repeating them.
         """
@@ -455,7 +456,7 @@ class GrowingModels(PlaceMapper):
         self._lenses.update(place.model)
         first = int(place.rows[0])
         if not self._exact and set(partners(self.pairs, first)) - self._posed():
-            # The turn began earlier.
+            # A turn that began before this model is a wide one.
             self._has_turned = turns_on_the_spot(place.model, first + 1)
         for one in range(row, place.rows[0] - 1, -1):
             if one not in place.rows:

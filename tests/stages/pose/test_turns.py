@@ -184,8 +184,11 @@ def test_a_file_is_followed_through_a_turn_as_well(start: int) -> None:
 def test_a_short_turn_does_not_slow_a_file_down() -> None:
     (keyframes, _), stage = filmed(0.05), opened(growth=2)
     for stop, exact in ((TURN.start + 2, False), (TURN.start + 8, True)):
-        stage.process(select(keyframes, keyframes.index < stop))
-        assert stage.snapshot()["has_turned"] == exact
+        some, restarted = select(keyframes, keyframes.index < stop), opened(growth=2)
+        stage.process(some)
+        restarted.restore(stage.snapshot())
+        restarted.process(some)
+        assert restarted.snapshot()["has_turned"] == exact
 
 
 def test_a_turn_still_connects_the_place_with_half_of_its_keyframes() -> None:
