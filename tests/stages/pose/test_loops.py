@@ -71,8 +71,10 @@ def there_and_back(rooms: Scene) -> tuple[Keyframes, np.ndarray]:
 @pytest.mark.parametrize("width", [304, 336])
 @pytest.mark.slow
 def test_drift_is_distributed_around_a_loop(
-    there_and_back: tuple[Keyframes, np.ndarray], width: int
+    there_and_back: tuple[Keyframes, np.ndarray], width: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Repeating the turn would leave too little drift to distribute: 0.04 to 0.3 %.
+    monkeypatch.setattr(_growing_models, "turns_away", lambda *_: False)
     shown, true = there_and_back
     shown = stretched(shown, width)
     models = grown(until(shown, 46))
