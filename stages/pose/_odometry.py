@@ -321,8 +321,9 @@ class Odometry(StructureFromMotion[C]):
         due = count >= max(EXAMINED, 2 * self._examined)
         self._examined = count if due else min(count, self._examined)
         self._warn_of_camera(model, views, keyframes, pixels=due)
-        views = replace(views, growing=True, incremental=True)
-        return replace(views, archived=archived, full=keyframes.full)
+        return replace(
+            views, growing=True, incremental=True, archived=archived, full=keyframes.full
+        )
 
     def _warn_of_doubts(
         self, model: pycolmap.Reconstruction, arrays: ModelArrays, keyframes: Keyframes
