@@ -478,8 +478,6 @@ class Views(StereoPair):
     holds. If false, everything is computed again, in full quality."""
     archived: bool = False
     """Whether later states of the growing place may lack these views: this one is their result."""
-    full: bool = False
-    """Whether later states may lack the older views, see `Keyframes.full`."""
 
     @property
     def provisional(self) -> bool:

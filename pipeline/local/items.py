@@ -7,6 +7,7 @@ from typing import Any
 
 from pipeline.chain import PARTS
 from pipeline.contract import Actions, Keyframes, Splats, Tracks, Views
+from pipeline.contract.places import keeps_beginning
 from pipeline.local.prefetch import Prefetch
 
 __all__ = [
@@ -17,9 +18,8 @@ __all__ = [
     "ahead_of_clip",
     "close_items",
     "is_events",
-    "is_full",
     "is_growing",
-    "is_provisional",
+    "keeps_last",
     "only",
     "repeated",
 ]
@@ -89,15 +89,14 @@ def is_growing(item: Messages) -> bool:
     return growing and item.keys() <= {Keyframes, *PARTS}
 
 
-def is_provisional(item: Messages) -> bool:
-    """Return whether a later item may replace this one; the poses report keyframes they miss."""
-    views = item.get(Views)
-    return is_growing(item) and (views is None or (views.provisional and not views.full))
-
-
-def is_full(item: Messages) -> bool:
-    """Return whether later states of a place may lack the older keyframes of this one."""
-    return any(getattr(message, "full", False) for message in item.values())
+def keeps_last(waiting: list[Messages], newer: Messages) -> bool:
+    """Return whether a newer state of a place must not replace the last one that waits."""
+    last = waiting[-1]
+    if Views in last and Views in newer:
+        return last[Views].archived or not keeps_beginning(last[Views].index, newer[Views].index)
+    # No clip may wait for the poses. They report what they miss.
+    first = len(waiting) == 1 and Keyframes in last and Keyframes in newer
+    return first and not keeps_beginning(last[Keyframes].index, newer[Keyframes].index)
 
 
 def is_events(item: Messages) -> bool:

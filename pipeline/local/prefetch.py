@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Generic, TypeVar
+from typing import Generic, TypeGuard, TypeVar, cast
 
 __all__ = ["Prefetch"]
 
@@ -32,10 +32,10 @@ class Prefetch(Iterator[T], Generic[T]):
 
     Closing it stops the thread and closes the upstream generator; an exception of the upstream
     is raised in the consumer. Where the queue is full, an item for which `replaced` returns True is
-    dropped in favor of a newer such item. One for which `kept` returns True replaces such an item
-    too, and the oldest of these waits beside the queue. Those for which `small` returns True do not
-    count, and never wait. With a `niceness`, the upstream gives way to other threads, as do the
-    processes that it starts.
+    dropped in favor of a newer such item, unless `kept` returns True for the waiting items and that
+    one; the queue then takes one item more. Those for which `small` returns True do not count, and
+    never wait. With a `niceness`, the upstream gives way to other threads, as do the processes that
+    it starts.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Prefetch(Iterator[T], Generic[T]):
         name: str = "prefetch",
         *,
         replaced: Callable[[T], bool] | None = None,
-        kept: Callable[[T], bool] | None = None,
+        kept: Callable[[list[T], T], bool] | None = None,
         small: Callable[[T], bool] | None = None,
         niceness: int = 0,
     ) -> None:
@@ -97,19 +97,16 @@ class Prefetch(Iterator[T], Generic[T]):
 
     def _make_room(self, item: T | _End) -> bool:
         """Return whether an item may be added, after dropping one that it replaces."""
-        counted = [n for n, waiting in enumerate(self._queue) if self._counts(waiting)]
-        kept = [n for n in counted if self._is_kept(self._queue[n])]
-        counted = [n for n in counted if n not in kept[:1]]
+        counted = {n: one for n, one in enumerate(self._queue) if self._counts(one)}
         if len(counted) < self._depth or not self._counts(item):
             return True
-        newer = self._replaceable(item) or self._is_kept(item)
-        replaces = newer and self._replaceable(self._queue[counted[-1]])
-        if replaces:
-            del self._queue[counted[-1]]
-        return replaces
-
-    def _is_kept(self, item: T | _End) -> bool:
-        return self._kept is not None and not isinstance(item, _End) and self._kept(item)
+        last = max(counted)
+        if not (self._replaceable(item) and self._replaceable(counted[last])):
+            return False
+        if self._kept is not None and self._kept(cast("list[T]", [*counted.values()]), item):
+            return len(counted) == self._depth
+        del self._queue[last]
+        return True
 
     def _counts(self, item: T | _End) -> bool:
         return self._small is None or isinstance(item, _End) or not self._small(item)
@@ -157,7 +154,7 @@ class Prefetch(Iterator[T], Generic[T]):
         with self._changed:
             return any(map(self._replaceable, self._queue))
 
-    def _replaceable(self, item: T | _End) -> bool:
+    def _replaceable(self, item: T | _End) -> TypeGuard[T]:
         return self._replaced is not None and not isinstance(item, _End) and self._replaced(item)
 
     def _recent(self, now: float) -> list[tuple[float, float]]:

@@ -44,9 +44,8 @@ from pipeline.local.items import (
     ahead_of_clip,
     close_items,
     is_events,
-    is_full,
     is_growing,
-    is_provisional,
+    keeps_last,
     only,
     repeated,
 )
@@ -134,9 +133,9 @@ class LocalRunner:
             items = only(items, wanted, growing=self.live or len(later) > 1)
             if self.live and len(later) == 1:
                 items = self._noting_the_end(items)
-            outdated, full = (is_provisional, is_full) if len(later) > 1 else (is_growing, None)
-            rules = {"replaced": outdated, "kept": full, "small": is_events} if self.live else {}
-            items = Prefetch(items, 1, "place", niceness=niceness, **rules)
+            kept = keeps_last if len(later) > 1 else None
+            rules: dict[str, Any] = {"replaced": is_growing, "kept": kept, "small": is_events}
+            items = Prefetch(items, 1, "place", niceness=niceness, **(rules if self.live else {}))
             if len(later) > 1:
                 # Splats take all the time that is left.
                 self._place.append(items)

@@ -4,10 +4,10 @@ While the stream runs, a stage may return a state of the place with a clip: mess
 whole place as known so far. A state passes through the parts of the chain one after the other: the
 `sections` of the reconstruction (poses, depth, surface), then the splats. Each part works on one
 state, while another may wait. For a camera a newer one replaces it, so there are at most two states
-a part, whatever the delay, and no clip waits for them; only `archived` and `full` ones are kept.
-While none waits, splats receive the last one again, as long as they improve. For a file all are
-reconstructed, in order, so that the result does not depend on the speed of the workers; splats are
-trained once, at the end.
+a part, whatever the delay, and no clip waits for them. Only the last state of a place or a stretch
+is kept; where several of these wait, the part before them pauses. While none waits, splats receive
+the last one again, as long as they improve. For a file all are reconstructed, in order, so that the
+result does not depend on the speed of the workers; splats are trained once, at the end.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 
 from pipeline.chain import PARTS, sections
 from pipeline.config import BEHIND_S, BEHIND_WARNING
+from pipeline.contract.places import keeps_beginning
 from pipeline.scheduling.decisions import Decision, Ready, Release
 from pipeline.scheduling.tasks import Outputs, StageState, StreamInfo, Task, WorkItem
 from pipeline.worker import MessageRef, Processed
@@ -26,6 +27,9 @@ from pipeline.worker import MessageRef, Processed
 __all__ = ["GrowingPlace", "grows"]
 
 log = logging.getLogger(__name__)
+
+MOST_WAITING = 2
+"""Number of states that may wait for a part; with one more, the part before it pauses."""
 
 
 def grows(stages: Iterable[StageState]) -> bool:
@@ -40,8 +44,8 @@ class _State:
     messages: Outputs = field(default_factory=Outputs)
     archived: bool = False
     """Whether later states may lack its views, so that none replaces it before the splats."""
-    full: bool = False
-    """Whether later states may lack its older keyframes."""
+    index: tuple[int, ...] = ()
+    """Source indices of its views; before the poses, of its keyframes."""
 
 
 @dataclass(eq=False)
@@ -108,14 +112,14 @@ class GrowingPlace:
             return 0.0
         return max((part.delay_s for part in self._reconstruction), default=0.0)
 
-    def add(self, item: WorkItem, messages: Outputs, *, full: bool) -> None:
-        """Add the state that a stage returned with a clip; see `Keyframes.full`."""
+    def add(self, item: WorkItem, messages: Outputs, index: tuple[int, ...]) -> None:
+        """Add the state that a stage returned with a clip; see `Processed.index`."""
         if self._ended or item.number <= self._newest:
             # The stage was restarted, and returns it again.
             self._release(messages)
             return
         self._newest = item.number
-        self._enter(self._parts[0], _State(messages, full=full))
+        self._enter(self._parts[0], _State(messages, index=index))
 
     def done(self, task: Task, outputs: Outputs) -> None:
         """Add what a stage made of a state, and pass it on."""
@@ -137,6 +141,7 @@ class GrowingPlace:
         if part is not None:
             part.repeats |= outcome.improving and not self._ended
             part.state.archived |= outcome.archived
+            part.state.index = outcome.index or part.state.index
             part.seconds += seconds
 
     def is_archived(self, task: Task) -> bool:
@@ -201,23 +206,28 @@ class GrowingPlace:
         return next((part for part in self._parts if part.task is task), None)
 
     def _enter(self, part: _Part, state: _State) -> None:
-        if self.info.live and part.waiting and not self._keeps_last(part):
+        if self.info.live and part.waiting and not self._keeps_last(part, state):
             self._release(part.waiting.pop().messages)
         part.waiting.append(state)
         self._advance(part)
 
-    def _keeps_last(self, part: _Part) -> bool:
-        """Return whether no newer state replaces the last one that waits for a part."""
+    def _keeps_last(self, part: _Part, newer: _State) -> bool:
+        """Return whether a newer state must not replace the last one that waits for a part."""
+        # No clip may wait for the poses. They report what they miss.
+        if part is self._splats or (part is self._parts[0] and len(part.waiting) >= MOST_WAITING):
+            return False
         last = part.waiting[-1]
-        # Poses that stay too slow would fill the memory. They report what they miss.
-        overrun = part is self._parts[0] and len(part.waiting) > 1
-        return part is not self._splats and (last.archived or (last.full and not overrun))
+        return last.archived or not keeps_beginning(last.index, newer.index)
 
     def _advance(self, part: _Part) -> None:
         """Offer the next task, unless one is under way."""
         while part.task is None and not part.idle:
             if not part.state.messages:
+                if any(len(after.waiting) > MOST_WAITING for after in self._after(part)[:1]):
+                    return
                 part.state, part.left = part.waiting.popleft(), deque(part.stages)
+                if len(part.waiting) == MOST_WAITING and part is not self._parts[0]:
+                    self._advance(self._parts[self._parts.index(part) - 1])
             elif part.left:
                 self._offer(part, part.left.popleft())
             elif part.repeats and not part.waiting:

@@ -346,7 +346,7 @@ class Scheduler:
         else:
             self._count(task, result, again=again)
             if isinstance(outcome, Processed) and grown and task.item is not None:
-                dataflow.growing.add(task.item, outputs, full=outcome.full)
+                dataflow.growing.add(task.item, outputs, outcome.index)
                 outputs = {}
             if isinstance(outcome, Processed) and outcome.snapshot_saved:
                 dataflow.snapshot_saved(stage, task.place)

@@ -261,8 +261,8 @@ class Processed:
     """Whether the results are a state of a growing place."""
     archived: bool = False
     """Whether later states may lack its views, see `Views.archived`."""
-    full: bool = False
-    """Whether later states may lack its older keyframes, see `Keyframes.full`."""
+    index: tuple[int, ...] = ()
+    """Source indices of the keyframes or views of that state; empty if the results hold none."""
     improving: bool = False
     """Whether the same state would give better results next time, see `Splats.improving`."""
 

@@ -21,12 +21,14 @@ from pipeline.contract import (
     Array,
     Context,
     Event,
+    Keyframes,
     Message,
     Places,
     Probe,
     Progress,
     RunSummary,
     Stage,
+    Views,
     Warn,
 )
 from pipeline.contract.places import by_type, context_of_place
@@ -233,11 +235,12 @@ class StageHost:
                 messages = self._process(request, given)
                 if self._own:
                     self._collect_events(request, messages)
+                views = [one for one in messages if isinstance(one, Keyframes | Views)]
                 return messages, Processed(
                     snapshot_saved=self._own and self._save(request),
                     growing=any(getattr(message, "growing", False) for message in messages),
                     archived=any(getattr(message, "archived", False) for message in messages),
-                    full=any(getattr(message, "full", False) for message in messages),
+                    index=tuple(views[-1].index.tolist()) if views else (),
                     improving=any(getattr(message, "improving", False) for message in messages),
                 )
 

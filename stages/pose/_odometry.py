@@ -293,7 +293,7 @@ class Odometry(StructureFromMotion[C]):
         archived = model is not None
         if model is None:
             model = self._models.here
-            if model is None or not (self._grown(model) or (exact and keyframes.full)):
+            if model is None or not self._grown(model):
                 return None
         if not exact:
             model = self._models.refined(model, keyframes)
@@ -321,9 +321,7 @@ class Odometry(StructureFromMotion[C]):
         due = count >= max(EXAMINED, 2 * self._examined)
         self._examined = count if due else min(count, self._examined)
         self._warn_of_camera(model, views, keyframes, pixels=due)
-        return replace(
-            views, growing=True, incremental=True, archived=archived, full=keyframes.full
-        )
+        return replace(views, growing=True, incremental=True, archived=archived)
 
     def _warn_of_doubts(
         self, model: pycolmap.Reconstruction, arrays: ModelArrays, keyframes: Keyframes

@@ -14,7 +14,7 @@ import pytest
 from pipeline.config import load
 from pipeline.contract import Actions, Keyframes, Places, Source, Splats, Views
 from pipeline.lifecycle import run
-from pipeline.local.items import is_full, is_provisional, repeated
+from pipeline.local.items import is_growing, keeps_last, repeated
 from pipeline.local.prefetch import Prefetch
 from pipeline.telemetry import SilentListener
 from tests.support.on_ray import SCRIPTED, misbehaving
@@ -115,52 +115,36 @@ def test_a_place_that_falls_behind_is_reported_once(
     assert caplog.text.count("behind the camera") == warnings
 
 
-def test_no_later_state_replaces_an_archived_one() -> None:
-    taken, sent = threading.Event(), threading.Event()
-
-    def states() -> Iterator[dict[type, Any]]:
-        for number in range(4):
-            marks = {"provisional": number != 2, "full": False}
-            yield {Views: SimpleNamespace(number=number, growing=True, **marks)}
-            if not number:
-                taken.wait()
-        sent.set()
-
-    items = Prefetch(states(), 1, replaced=is_provisional)
-    first = next(items)
-    taken.set()
-    assert not sent.wait(0.2), "the last one waits"
-    assert {0, 2, 3} <= {item[Views].number for item in (first, *items)}
-
-
 @pytest.mark.parametrize(
-    ("kind", "full", "expected", "waits"),
+    ("kind", "ends", "archived", "expected", "waits"),
     [
-        (Keyframes, {2}, [2, 5], False),
-        (Keyframes, {2, 4}, [2, 5], False),
-        (Views, {2}, [2, 5], False),
-        (Views, {2, 4}, [2, 4, 5], True),
+        (Keyframes, {2}, None, [2, 5], False),
+        (Keyframes, {2, 4}, None, [2, 5], False),
+        (Views, {2}, None, [2, 5], False),
+        (Views, set[int](), 2, [2, 5], False),
+        (Views, {2, 4}, None, [2, 4, 5], True),
     ],
 )
-def test_a_full_state_is_kept_and_keyframes_never_wait(
-    kind: type, full: set[int], expected: list[int], waits: bool
+def test_the_last_state_of_a_place_is_kept_and_keyframes_never_wait(
+    kind: type, ends: set[int], archived: int | None, expected: list[int], waits: bool
 ) -> None:
     sent = threading.Event()
 
     def states() -> Iterator[dict[type, Any]]:
         for n in range(6):
-            yield {kind: SimpleNamespace(number=n, growing=True, provisional=True, full=n in full)}
+            index = range(max((end + 1 for end in ends if end < n), default=0), n + 1)
+            yield {kind: SimpleNamespace(index=index, growing=True, archived=n == archived)}
         sent.set()
 
-    items = Prefetch(states(), 1, replaced=is_provisional, kept=is_full)
+    items = Prefetch(states(), 1, replaced=is_growing, kept=keeps_last)
     assert sent.wait(0.2 if waits else 10) != waits
-    assert [item[kind].number for item in items] == expected
+    assert [item[kind].index[-1] for item in items] == expected
 
 
 @pytest.mark.slow
-def test_a_full_state_of_a_camera_reaches_slow_depth(short_film: Path, tmp_path: Path) -> None:
+def test_the_last_state_of_a_place_reaches_slow_depth(short_film: Path, tmp_path: Path) -> None:
     calls = tmp_path / "calls.txt"
-    words = ("keyframe.full=[3]", f"depth.calls={calls}", "depth.sleep_s=1.5")
+    words = ("pose.leaves=[3]", f"depth.calls={calls}", "depth.sleep_s=1.5")
     splats = ("splat.model=scripted", f"splat.calls={tmp_path / 'splats.txt'}", "splat.passes=1")
     splat_stage(short_film, tmp_path, *words, *splats)
     views = [int(line.split()[0]) for line in calls.read_text().splitlines()]

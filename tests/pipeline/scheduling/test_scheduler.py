@@ -474,8 +474,8 @@ def test_stages_and_user_hear_that_the_place_of_a_camera_is_late(
     assert caplog.text.count("film: the place is more than 5 s behind the camera") == warnings
 
 
-@pytest.mark.parametrize("mark", ["pose.archived", "keyframe.full"])
-def test_no_later_state_replaces_an_archived_or_full_one(mark: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("mark", ["pose.archived", "pose.leaves", "keyframe.drops"])
+def test_the_last_state_of_a_place_or_stretch_is_not_replaced(mark: str, tmp_path: Path) -> None:
     states = states_of_depth(tmp_path, {"depth/scripted": 6.0}, f"{mark}=[11,12]")
     views = [views for views, _ in states]
     assert {11, 12} < set(views)
@@ -483,9 +483,21 @@ def test_no_later_state_replaces_an_archived_or_full_one(mark: str, tmp_path: Pa
     assert len(views) < 10, "others are replaced"
 
 
-def test_only_one_full_state_is_kept_for_slow_poses(tmp_path: Path) -> None:
-    states = states_of_depth(tmp_path, {"pose/growing": 6.0}, "keyframe.full=[9,10]")
+def test_only_one_last_state_is_kept_for_slow_poses(tmp_path: Path) -> None:
+    states = states_of_depth(tmp_path, {"pose/growing": 6.0}, "keyframe.drops=[9,10]")
     assert {9, 10} & {views for views, _ in states} == {9}
+
+
+@pytest.mark.parametrize("slow", ["depth/scripted", "fuse/scripted"])
+def test_poses_pause_while_the_last_states_of_several_places_wait(
+    slow: str, tmp_path: Path
+) -> None:
+    """Each state is another place; without a pause, all of them would fill the memory."""
+    leaves = f"pose.leaves={[*range(1, 40)]}"
+    views = [views for views, _ in states_of_depth(tmp_path, {slow: 6.0}, leaves)]
+    assert views[:4] == [1, 2, 3, 4]
+    assert views[-1] == 40
+    assert len(views) < 20
 
 
 @pytest.mark.parametrize(("passes", "loses"), [(3, 0.0), (10**9, 0.0), (10**9, 0.1)])

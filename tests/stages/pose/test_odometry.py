@@ -154,14 +154,6 @@ def test_a_camera_that_comes_back_again_and_again_is_not_at_rest(film: Truth) ->
 
 
 @pytest.mark.slow
-def test_a_camera_passes_a_full_state_on_although_it_has_not_grown(keyframes: Keyframes) -> None:
-    model, state = odometry.Model(odometry.Config(growth=1)), so_far(keyframes, 8)
-    model.open(Context())
-    found = [model.process(one) for one in (state, state, replace(state, full=True))]
-    assert [getattr(one, "full", None) for one in found] == [False, None, True]
-
-
-@pytest.mark.slow
 def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframes) -> None:
     """A room, six blank keyframes, and another room; neither has doubled when it is due."""
     other = arc(7, views=22, sweep_rad=1.6, width=320, height=180)

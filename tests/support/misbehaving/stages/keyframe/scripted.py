@@ -9,8 +9,8 @@ from pipeline.contract import Frames, Keyframes, Options, Stage
 
 class Config(Options):
     remembers: bool = True
-    full: tuple[int, ...] = ()
-    """Numbers of keyframes with which a state is `full`."""
+    drops: tuple[int, ...] = ()
+    """Numbers of keyframes after which all get other indices, as if they had been dropped."""
 
 
 class Model(Stage[Config]):
@@ -36,11 +36,10 @@ class Model(Stage[Config]):
         return Keyframes(
             images=np.stack(self._images),
             pts_ns=index * 40_000_000,
-            index=index,
+            index=index + 1000 * sum(count < len(index) for count in self.config.drops),
             sharpness=np.ones(len(index), np.float32),
             shot=np.zeros(len(index), np.int32),
             growing=growing,
-            full=growing and len(index) in self.config.full,
         )
 
     def snapshot(self) -> Any:

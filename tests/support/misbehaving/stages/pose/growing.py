@@ -18,6 +18,8 @@ class Config(scripted.Config):
     """Number of keyframes from which there is a place."""
     archived: tuple[int, ...] = ()
     """Numbers of keyframes with which a state is `archived`."""
+    leaves: tuple[int, ...] = ()
+    """Numbers of keyframes after which all views get other indices, as those of another place."""
     accident: str = ""
     """What happens with every state of the place, except for the last."""
 
@@ -36,8 +38,11 @@ class Model(scripted.Model):
             self._states = 3 * self._states + len(keyframes.index)
         moved = np.float32(self._states % 1009 if self.config.counts else 0)
         archived = keyframes.growing and len(keyframes.index) in self.config.archived
+        place = 1000 * sum(count < len(keyframes.index) for count in self.config.leaves)
         return tuple(
-            replace(views, points=views.points + moved, archived=archived, full=keyframes.full)
+            replace(
+                views, points=views.points + moved, index=views.index + place, archived=archived
+            )
             for views in super().process(keyframes)
         )
 
