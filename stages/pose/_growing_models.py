@@ -111,7 +111,7 @@ class GrowingModels(PlaceMapper):
             angle_deg: Minimum triangulation angle of the initial pair.
             refine_intrinsics: Whether given intrinsics may change.
             exact: Whether all states are to be exact, not only those that are `refined`. They also
-                are from the first wide turn on the spot on, which takes about a fifth more time.
+                are after a wide turn on the spot or with a stabilizer, in a fifth more time.
             seed: Seed of the random choices.
             front_end: Finds and matches keypoints; None: those of `_fast_sift.py`.
             adaptive: Whether keyframes get more of these where they need them; see `match_new`.

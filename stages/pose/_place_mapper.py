@@ -78,8 +78,12 @@ class PlaceMapper:
 
     @property
     def _exact(self) -> bool:
-        """Whether each keyframe is refined at once. A wide turn on the spot needs that."""
-        return self._always_exact or self._has_turned
+        """Whether each keyframe is refined at once.
+
+        A wide turn on the spot needs that. With a stabilizer, it is too late by then: offsets and
+        focal length have drifted. Measured on eight turns by hand: five split instead of none.
+        """
+        return self._always_exact or self._has_turned or self._readouts.has_offsets
 
     def _with_turns(self, place: PlaceModel, keyframes: Keyframes) -> PlaceModel:
         """Return a place that was made from its poses, with the points of its turns added."""
@@ -224,7 +228,6 @@ class PlaceMapper:
         """Return a mapper of a place; `row` is the only keyframe that it may add, if known."""
         # With a squared loss, the scale of a long way drifts: measured, by 4 % in 300 keyframes.
         exact = self._exact or place.model.num_reg_images() > SMALL
-        exact |= row is not None and self._readouts.is_stabilized(keyframes, row)
         return Mapper(
             place.model,
             fill_cache(self.features, self._lenses.of(keyframes), pairs),

@@ -69,9 +69,14 @@ class Readouts:
         self._corrected: dict[int, tuple[object, Array]] = {}
         """`Readout.key` and corrected keypoints by source index."""
 
+    @property
+    def has_offsets(self) -> bool:
+        """Whether a stabilizer was found in any shot."""
+        return bool(self._offsets)
+
     def of(self, keyframes: Keyframes) -> dict[int, Readout]:
         """Return those of the keyframes that need a correction, by image id."""
-        if not (self._shutter.changes or self._offsets):
+        if not (self._shutter.changes or self.has_offsets):
             return {}
         found = self._of_images(keyframes, list(range(1, len(keyframes.index) + 1)))
         return {image_id: one for image_id, one in found.items() if one.moves_pixels}
@@ -94,7 +99,7 @@ class Readouts:
     def is_stabilized(self, keyframes: Keyframes, row: int) -> bool:
         """Return whether a stabilizer was found in the shot of a keyframe."""
         own = keyframes.index[keyframes.shot == keyframes.shot[row]]
-        return bool(self._offsets) and not self._offsets.keys().isdisjoint(own.tolist())
+        return self.has_offsets and not self._offsets.keys().isdisjoint(own.tolist())
 
     def due(self, place: PlaceModel, keyframes: Keyframes, *, again: bool) -> bool:
         """Return whether to examine the last shot of a place; `again`: at any size."""

@@ -7,7 +7,7 @@ import numpy as np
 import pycolmap
 import pytest
 
-from benchmarks import agreement
+from benchmarks import agreement, walks
 from pipeline.contract import Event, Keyframes, Metric, Views
 from stages.pose._focal_length import STABILIZED_WARNING
 from stages.pose._places import select
@@ -142,6 +142,15 @@ def test_a_field_of_view_that_is_given_is_kept_without_a_warning() -> None:
 def test_a_place_that_is_not_passed_on_with_each_keyframe() -> None:
     shown, truth, _ = filmed(WALK, TURN, WALK)
     assert_corrected(state(opened([], growth=2), shown), truth)
+
+
+@pytest.mark.slow
+def test_a_file_is_followed_through_a_look_around_by_hand() -> None:
+    whole = unsteady(walks.KINDS["turn of 10 cm radius"](20), walks.STABILIZED_TREMOR, 25)
+    shown, truth = walks.keyframes_of(whole, stabilized=True)
+    views = state(opened([], growth=2), replace(shown, growing=False))
+    assert np.array_equal(views.index, shown.index)
+    assert_true(views, truth)
 
 
 @pytest.mark.slow
