@@ -24,6 +24,7 @@ __all__ = [
     "FOCAL_ADVICE",
     "LIKELY_FOCAL",
     "STABILIZED_WARNING",
+    "WIDE_FOCAL",
     "allows_focal_length",
     "determines_focal_length",
     "field_of_view_deg",

@@ -25,6 +25,7 @@ from stages.pose._mapping import GROWN
 from stages.pose._place_model import PlaceModel
 from stages.pose._readout import NO_OFFSET, Readout
 from stages.pose._readout_fit import ReadoutFit, ReadoutStep
+from stages.pose._right_angles import contradicts_wide_lens
 from stages.pose._rolling_shutter import RollingShutter
 from stages.pose._undistortion import RESAMPLED, Resampling
 from stages.pose._window import nearest_images
@@ -133,7 +134,8 @@ class Readouts:
             return (significant and self._shift(keyframes, step)) or rolls
         explained = _explained_by_offsets(fit, shifted, rolls=rolls) if self._may_shift else 0.0
         rolls = rolls and self._shutter.improve(shot, fit.step)
-        if explained < (CLEARLY if rolls else STABILIZED):
+        hidden = self._may_shift and focal and not rolls and contradicts_wide_lens(place.model)
+        if explained < (CLEARLY if rolls else STABILIZED) and not hidden:
             return rolls
         # The next step finds them, from a model whose focal length no longer hides them.
         self._offsets[int(keyframes.index[ids[-1] - 1])] = NO_OFFSET

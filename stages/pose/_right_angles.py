@@ -21,6 +21,8 @@ from stages.pose._cameras import FOCAL_GUESS
 from stages.pose._fisheye import is_fisheye
 from stages.pose._focal_length import (
     FOCAL_ADVICE,
+    LIKELY_FOCAL,
+    WIDE_FOCAL,
     allows_focal_length,
     focal_share,
     is_sideways_estimate,
@@ -34,6 +36,7 @@ __all__ = [
     "RIGHT_ANGLE_WARNING",
     "assume_right_angle",
     "assume_usual_lens",
+    "contradicts_wide_lens",
     "right_angle_stretches",
 ]
 
@@ -58,6 +61,9 @@ wall that leans by 0.2 degrees then changes the focal length by less than 2 %.""
 MOST_DEVIATION = 0.006
 """Standard deviation of a stretch up to which it is used. Measured on 96 models of rendered rooms:
 41 have such planes, and are at most 1.9 % off; with up to 0.02, 49 and 13 %."""
+LEAST_CONTRADICTION = 1.25
+"""Stretch from which a right angle contradicts a wide lens. Measured on rendered walks: 0.99 to
+1.02 with such a lens, 1.37 to 1.85 with a stabilizer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +92,7 @@ def assume_right_angle(
     camera = _only_camera(model)
     if camera is None or not is_sideways_estimate(model):
         return 0
-    _, origin, R = _straight_path(model)
-    arrays = ModelArrays.of(model)
-    views = np.bincount(arrays.observations()[0], minlength=len(arrays.points))
-    xyz = (arrays.points[views >= LEAST_VIEWS] - origin) @ R
-    found = right_angle_stretches(xyz[xyz[:, 2] > 0])
+    found = _stretches(model)
     found += [earlier_px / camera.focal_length] if earlier_px else []
     allowed = (one for one in found if allows_focal_length(model, one, stabilized=stabilized))
     stretch = next(allowed, None)
@@ -111,6 +113,28 @@ def assume_usual_lens(model: pycolmap.Reconstruction, earlier_px: float) -> int:
     if not earlier_px:
         _stretch(model, camera, FOCAL_GUESS / focal_share(model))
     return camera.camera_id
+
+
+def contradicts_wide_lens(model: pycolmap.Reconstruction) -> bool:
+    """Return whether only a tremor suggests a wide lens, and all right angles a usual one.
+
+    A stabilizer has that effect, see `wide_lens_warning`, also where it leaves no residuals.
+    """
+    share = focal_share(model)
+    if share >= WIDE_FOCAL or _only_camera(model) is None or not is_sideways_estimate(model):
+        return False
+    shortest = max(WIDE_FOCAL, LEAST_CONTRADICTION * share)
+    usual = [shortest <= share * stretch <= LIKELY_FOCAL[1] for stretch in _stretches(model)]
+    return bool(usual) and all(usual)
+
+
+def _stretches(model: pycolmap.Reconstruction) -> list[float]:
+    """Return the `right_angle_stretches` of a model whose camera moves straight."""
+    _, origin, R = _straight_path(model)
+    arrays = ModelArrays.of(model)
+    views = np.bincount(arrays.observations()[0], minlength=len(arrays.points))
+    xyz = (arrays.points[views >= LEAST_VIEWS] - origin) @ R
+    return right_angle_stretches(xyz[xyz[:, 2] > 0])
 
 
 def _only_camera(model: pycolmap.Reconstruction) -> pycolmap.Camera | None:
