@@ -73,6 +73,9 @@ ADJUSTED, FIXED = 8, 3
 """Number of images that are adjusted with a new one, and minimum number of the others."""
 COMPARED, LEAST_COMMON = 4, 30
 """Number of neighbors in which a pure rotation is tested, and the points that this needs."""
+NEAR_DEG = 30.0
+"""Angle within which twice as many neighbors count for the baseline. The keyframes of a file are
+about 4 degrees apart in a turn, and those of a camera 8."""
 FIRST_STEPS, WORSE = 2, 4.0
 """Number of images after a turn that test its depth, and the factor by which their matches may fit
 worse than those before. Measured: below 1.5 in rendered rooms; with a wrong relief 4 to over 10."""
@@ -207,7 +210,10 @@ def _needed_px(error_px: float, misfit_px: float, off_center_px: float) -> float
 
 def _widest_px(window: LocalWindow, depth: float) -> float:
     """Return the largest parallax at a depth between the first image and one of its neighbors."""
-    centers = np.array([one.projection_center() for one in window.images[: 1 + COMPARED]])
+    images = window.images[: 1 + 2 * COMPARED]
+    axes = np.array([one.viewing_direction() for one in images])
+    near = (np.arange(len(images)) <= COMPARED) | (axes @ axes[0] > np.cos(np.radians(NEAR_DEG)))
+    centers = np.array([one.projection_center() for one in images])[np.minimum.accumulate(near)]
     baseline = float(np.linalg.norm(centers - centers[0], axis=1).max())
     return window.images[0].camera.mean_focal_length() * baseline / depth
 

@@ -6,6 +6,8 @@ from copy import copy
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import cv2
 import numpy as np
@@ -106,6 +108,20 @@ def test_a_turn_before_the_first_walk_gets_poses_but_no_points() -> None:
 def test_a_tripod_carries_no_scale(seed: int) -> None:
     keyframes, _ = filmed(0.0, 0.0, seed)
     assert followed(opened(), keyframes).index[0] in TURN
+
+
+@pytest.mark.parametrize(("step_deg", "neighbors"), [(10, 4), (4, 7), (1, 8)])
+def test_close_keyframes_do_not_shorten_the_baseline(step_deg: float, neighbors: int) -> None:
+    def image(n: int) -> SimpleNamespace:
+        angle = np.radians(n * step_deg)
+        return SimpleNamespace(
+            camera=SimpleNamespace(mean_focal_length=lambda: 100),
+            viewing_direction=lambda: (np.sin(angle), 0, np.cos(angle)),
+            projection_center=lambda: (n, 0, 0),
+        )
+
+    window: Any = SimpleNamespace(images=[*map(image, range(16))])
+    assert _turns._widest_px(window, depth=100) == neighbors
 
 
 def test_a_step_after_a_turn_must_fit_its_matches() -> None:
