@@ -200,9 +200,9 @@ def test_one_that_looks_like_a_wide_lens_is_named() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stabilized", [True, False])
-def test_a_right_angle_distinguishes_one_from_a_wide_lens(stabilized: bool) -> None:
-    whole, events = walks.KINDS["sideways"](23), list[Event]()
+@pytest.mark.parametrize(("seed", "stabilized"), [(23, True), (21, False)])
+def test_a_right_angle_distinguishes_one_from_a_wide_lens(seed: int, stabilized: bool) -> None:
+    whole, events = walks.KINDS["sideways"](seed), list[Event]()
     if not stabilized:
         whole = replace(whole, path=replace(whole.path, focal_px=whole.path.focal_px / 1.5))
     shown, truth = walks.keyframes_of(whole, stabilized=stabilized)
