@@ -207,7 +207,7 @@ def test_a_right_angle_distinguishes_one_from_a_wide_lens(seed: int, stabilized:
         whole = replace(whole, path=replace(whole.path, focal_px=whole.path.focal_px / 1.5))
     shown, truth = walks.keyframes_of(whole, stabilized=stabilized)
     assert_true(grown(opened(events), shown), truth)
-    assert warnings(events) == ([STABILIZED_WARNING] if stabilized else [])
+    assert bool(offsets_px(events)) == (STABILIZED_WARNING in warnings(events)) == stabilized
 
 
 @pytest.mark.slow
