@@ -134,8 +134,9 @@ class Readouts:
             return (significant and self._shift(keyframes, step)) or rolls
         explained = _explained_by_offsets(fit, shifted, rolls=rolls) if self._may_shift else 0.0
         rolls = rolls and self._shutter.improve(shot, fit.step)
-        hidden = self._may_shift and focal and not rolls and contradicts_wide_lens(place.model)
-        if explained < (CLEARLY if rolls else STABILIZED) and not hidden:
+        found = explained >= (CLEARLY if rolls else STABILIZED)
+        may_hide = self._may_shift and focal and not rolls
+        if not (found or (may_hide and contradicts_wide_lens(place.model))):
             return rolls
         # The next step finds them, from a model whose focal length no longer hides them.
         self._offsets[int(keyframes.index[ids[-1] - 1])] = NO_OFFSET
