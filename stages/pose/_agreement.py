@@ -1,7 +1,7 @@
 """Checks whether a reconstruction agrees with its images.
 
 COLMAP drops the matches that contradict its model, so even a wrong model has a small reprojection
-error. Three signs of a wrong model remain:
+error. These signs of a wrong model remain:
 
 - **Contradicted matches.** Matches that were verified between two neighboring images alone, but
   that the model predicts elsewhere: the path jumps there, as with repeated structure.
@@ -9,6 +9,8 @@ error. Three signs of a wrong model remain:
   off the epipolar lines of its poses: two things move differently, and the model mixes them.
 - **Bent residuals.** Feature noise has random directions. A wrong focal length, a rolling shutter
   or a large moving object shifts all residuals in one part of an image the same way.
+- **Too little parallax.** The camera hardly moves, and either few points are left or their relief
+  shifts them by little more than those residuals.
 """
 
 from __future__ import annotations
@@ -64,12 +66,24 @@ STRAIGHTER = 0.5
 LEAST_KEPT = 0.25
 """Share of the points that the final adjustment must keep. Measured on a sideways walk with 0.09:
 depth 34 % off, and too few points for the other signs."""
+LEAST_OBSERVATIONS = 30
+"""Number of points that the median view must keep: COLMAP poses none with fewer. Measured with a
+camera that sways by 2 cm: with 2 to 4, depth is up to 39 % off, and no other sign shows it."""
+SHORT_PATH = 0.07
+"""RMS distance of the cameras from their center, as a share of that of the scene, below which the
+relief is examined. A stabilizer can pass for such a path around a flat scene."""
+LEAST_RELIEF = 8.0
+"""Parallax of the relief that such a path needs, in systematic parts of the residuals."""
+RELIEF_SHARE, REWEIGHTINGS = 0.1, 10
+"""Share of the points that must have this parallax, and number of fits of their plane."""
 LEAST_MATCHES = 30
 """Minimum number of matches with a known point across a step for it to be checked."""
 CELLS = 4
 """Columns and rows into which an image is divided to find systematic residuals."""
 LEAST_RESIDUALS = 256
 """Minimum number of observations of a view to find systematic residuals: 16 per cell."""
+MANY_VIEWS, FEWER_RESIDUALS = 8, 96
+"""Number of views from which their mean needs only so many: 3 for the median of half a cell."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -118,6 +132,10 @@ class Agreement:
     """Focal length that fits the images clearly better than the given one that was kept."""
     kept_share: float = 1.0
     """Share of the mapper's points that the final adjustment kept."""
+    observations: float = np.inf
+    """Median number of points that a view observes."""
+    relief_px: float = np.inf
+    """Parallax of the points against their best plane; infinite unless the path is short."""
 
     def with_refined(self, refined: PosedFeatures) -> Agreement:
         """Return this result for kept intrinsics, extended by that for refined ones."""
@@ -143,14 +161,19 @@ class Agreement:
         return self.bent_px > BENT_SHARE * self.error_px and self.bent_px > BENT_SIDE * self.side_px
 
     @property
+    def flat(self) -> bool:
+        """Whether the errors of the model may account for all of its relief."""
+        return self.bent_px > max(self.relief_px / LEAST_RELIEF, BENT_SIDE * self.side_px)
+
+    @property
     def stretched(self) -> bool:
         """Whether the focal lengths imply non-square pixels, which stretches the scene."""
         return abs(np.log(self.aspect)) > np.log(SQUARE)
 
     @property
     def collapsed(self) -> bool:
-        """Whether the final adjustment rejected most points."""
-        return self.kept_share < LEAST_KEPT
+        """Whether the final adjustment rejected most points, or too few are left."""
+        return self.kept_share < LEAST_KEPT or self.observations < LEAST_OBSERVATIONS
 
     @property
     def usual_lens(self) -> bool:
@@ -166,6 +189,7 @@ class Agreement:
             or self.collapsed
             or self.mixed
             or self.bent
+            or self.flat
             or self.better_focal_px is not None
         )
 
@@ -215,9 +239,11 @@ class Agreement:
                 "pose.refine_intrinsics=false, or correct the intrinsics"
             )
         if self.collapsed:
+            left = f"{100 * self.kept_share:.0f} % of the points remain after the final adjustment"
+            if self.kept_share >= LEAST_KEPT:
+                left = f"{self.observations:.0f} points remain in the median view"
             return (
-                f"only {100 * self.kept_share:.0f} % of the points remain after the final "
-                "adjustment: the camera's motion hardly determines their depth; give intrinsics, "
+                f"only {left}: the camera's motion hardly determines their depth; give intrinsics, "
                 "or move farther and turn the camera while it moves"
             )
         if self.mixed:
@@ -225,6 +251,12 @@ class Agreement:
                 f"{100 * self.held_out_off:.0f} % of the matches that the reconstruction left out "
                 "agree on another motion of the camera: something large moves "
                 "that no mask covers"
+            )
+        if self.flat and not self.bent:
+            return (
+                f"the camera hardly moves: the depth of the place shows as {self.relief_px:.1f} px "
+                f"of parallax, and neighboring features are off by the same {self.bent_px:.2f} px; "
+                "move farther sideways"
             )
         return (
             "the reconstruction does not fit the images: neighboring features are off by the same "
@@ -287,7 +319,27 @@ def agreement(posed: PosedFeatures, pairs: list[Pair]) -> Agreement:
         focal_px=float(np.median(posed.focal_px)),
         side_px=posed.side_px,
         aspect=float(np.median(posed.aspect)),
+        observations=float(np.median([np.count_nonzero(point >= 0) for point in posed.point])),
+        relief_px=_relief_px(posed),
     )
+
+
+def _relief_px(posed: PosedFeatures) -> float:
+    """Return `Agreement.relief_px`; infinite for few views as well."""
+    if len(posed.keyframe) < MANY_VIEWS:
+        return np.inf
+    centers = invert(posed.T_camera_world)[:, :3, 3]
+    xyz = posed.points[np.setdiff1d(np.concatenate(posed.point), [-1])] - centers.mean(axis=0)
+    near, path = 1 / np.linalg.norm(xyz, axis=1), np.sqrt(centers.var(axis=0).sum())
+    if not len(near) or path * np.median(near) > SHORT_PATH:
+        return np.inf
+    # The inverse distance of a plane is linear in the direction.
+    direction, off = xyz * near[:, None], np.ones(len(near))
+    for _ in range(REWEIGHTINGS):
+        weight = (off + np.median(off) + 1e-12) ** -0.5
+        normal = np.linalg.lstsq(direction * weight[:, None], near * weight, rcond=None)[0]
+        off = np.abs(near - direction @ normal)
+    return float(np.median(posed.focal_px) * path * np.quantile(off, 1 - RELIEF_SHARE))
 
 
 def _contradicted(posed: PosedFeatures, i: int, j: int, matches: Array) -> tuple[int, int]:
@@ -327,7 +379,7 @@ def _pattern(posed: PosedFeatures, v: int) -> tuple[float, float] | None:
     residual = _residuals_px(posed, v, rows, posed.point[v][rows])
     length = np.linalg.norm(residual, axis=1)
     kept = length < EXPLAINED_PX
-    if kept.sum() < LEAST_RESIDUALS:
+    if kept.sum() < (LEAST_RESIDUALS if len(posed.keyframe) < MANY_VIEWS else FEWER_RESIDUALS):
         return None
     residual, (x, y) = residual[kept], posed.rays[v][rows[kept]].T
     # The halves of a cell share systematic errors but no noise, whatever its distribution.

@@ -104,7 +104,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 32
+    version = 33
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:

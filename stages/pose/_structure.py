@@ -121,6 +121,10 @@ class Attempt:
             return 0
         return self.models[0].num_reg_images()
 
+    def rivals(self, first: Attempt) -> bool:
+        """Return whether it has a model of nearly as many keyframes as a first attempt."""
+        return self.views >= max(GOOD_SHARE * first.views, 1)
+
 
 @dataclass(frozen=True, kw_only=True)
 class Reconstruction:
@@ -156,7 +160,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 12
+    version = 13
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -393,7 +397,7 @@ class StructureFromMotion(ColmapStage[C]):
             for other, known, refined in chain(
                 first, self._other_ways(attempt, keyframes, verdict)
             ):
-                if other.views >= GOOD_SHARE * attempt.views:
+                if other.rivals(attempt):
                     second = self._adjusted(other, known, refines=refined)
                     # Nothing is left to contradict a model whose points were all rejected.
                     least = max(LEFT_SHARE * count, 1)
@@ -428,7 +432,7 @@ class StructureFromMotion(ColmapStage[C]):
         """Map with a fisheye; return that if it fits clearly better, else what was given."""
         angle = self.config.init_angle_deg
         other = self._map(keyframes, attempt.matched, angle_deg=angle, inliers=60, fisheye=True)
-        if other.views >= GOOD_SHARE * attempt.views:
+        if other.rivals(attempt):
             second, judged = self._adjusted(other, keyframes, refines=True)
             if judged.straightens(verdict) and replaces_ordinary(second, model):
                 return other, second, judged

@@ -4,6 +4,7 @@ from dataclasses import replace
 from itertools import pairwise
 
 import numpy as np
+import pycolmap
 import pytest
 
 from pipeline.contract import Keyframes, Loss
@@ -21,13 +22,17 @@ VIEWS, POINTS, FOCAL_PX, NOISE_PX = 8, 300, 240.0, 0.1
 
 @pytest.fixture
 def posed() -> PosedFeatures:
-    """A camera that moves past 300 points, all seen by all views."""
+    return passing()
+
+
+def passing(count: int = POINTS, step: float = 0.2, deep: float = 3.0) -> PosedFeatures:
+    """Return a camera that moves past points, all seen by all views."""
     rng = np.random.default_rng(0)
-    points = rng.uniform([-2, -1, 3], [2, 1, 6], (POINTS, 3))
+    points = rng.uniform([-2, -1, 3], [2, 1, 3 + deep], (count, 3))
     T_camera_world = np.tile(np.eye(4), (VIEWS, 1, 1))
-    T_camera_world[:, 0, 3] = -0.2 * np.arange(VIEWS)
+    T_camera_world[:, 0, 3] = -step * np.arange(VIEWS)
     seen = points + T_camera_world[:, None, :3, 3]
-    noise = rng.normal(0, NOISE_PX / FOCAL_PX, (VIEWS, POINTS, 2))
+    noise = rng.normal(0, NOISE_PX / FOCAL_PX, (VIEWS, count, 2))
     return PosedFeatures(
         keyframe=np.arange(VIEWS),
         T_camera_world=T_camera_world,
@@ -35,9 +40,15 @@ def posed() -> PosedFeatures:
         side_px=320,
         aspect=np.ones(VIEWS),
         rays=list(seen[..., :2] / seen[..., 2:] + noise),
-        point=[np.arange(POINTS)] * VIEWS,
+        point=[np.arange(count)] * VIEWS,
         points=points,
     )
+
+
+def bent(posed: PosedFeatures, mean_px: float) -> PosedFeatures:
+    """Add residuals that grow with the square of the distance from the center."""
+    rays = [ray + mean_px / FOCAL_PX * ray**2 / np.mean(ray**2) for ray in posed.rays]
+    return replace(posed, rays=rays)
 
 
 def verdict(posed: PosedFeatures) -> Agreement:
@@ -49,8 +60,9 @@ def verdict(posed: PosedFeatures) -> Agreement:
 TIMES_NS = np.arange(VIEWS) * 500_000_000
 
 
-def test_noise_is_no_doubt(posed):
-    found = verdict(posed)
+@pytest.mark.parametrize("count", [POINTS, 100])
+def test_noise_is_no_doubt(count):
+    found = verdict(passing(count))
     assert not found.doubtful
     # The median of a Rayleigh distribution.
     assert found.error_px == pytest.approx(1.177 * NOISE_PX, rel=0.1)
@@ -74,14 +86,36 @@ def test_a_path_that_jumps_is_named_with_its_time(posed):
     )
 
 
-def test_a_pattern_in_the_residuals_is_told_from_noise(posed):
-    """A scene that was bent: residuals grow with the square of the distance from the center."""
-    bend_px = 0.3 * VIEWS / 4
-    rays = [ray + bend_px / FOCAL_PX * ray**2 / np.mean(ray**2) / 2 for ray in posed.rays]
-    found = verdict(replace(posed, rays=rays))
+@pytest.mark.parametrize("count", [POINTS, 100])
+def test_a_pattern_in_the_residuals_is_told_from_noise(count):
+    found = verdict(bent(passing(count), 0.3))
     assert found.reason(TIMES_NS).startswith("the reconstruction does not fit the images: ")
     assert found.bent
     assert not found.jumps
+
+
+@pytest.mark.parametrize(
+    ("step", "deep", "mean_px", "doubtful"),
+    [
+        (0.02, 0.1, 0.025, True),
+        (0.02, 0.1, 0, False),
+        (0.02, 3, 0.025, False),
+        (0.2, 0, 0.025, False),
+    ],
+    ids=["flat", "only noise", "deep", "long path"],
+)
+def test_a_short_path_needs_more_relief_than_its_residuals_explain(step, deep, mean_px, doubtful):
+    found = verdict(bent(passing(4 * POINTS, step, deep), mean_px))
+    assert not found.bent
+    assert found.doubtful == doubtful
+    if doubtful:
+        assert found.reason(TIMES_NS).startswith("the camera hardly moves: the depth of the place")
+
+
+def test_a_slanted_wall_has_no_relief():
+    posed = passing(step=0.02, deep=0)
+    slanted = posed.points + np.outer(posed.points[:, 0], [0, 0, 0.5])
+    assert verdict(replace(posed, points=slanted)).relief_px < 1e-3
 
 
 @pytest.mark.parametrize("step_px", [0.0, 3.0])
@@ -216,6 +250,23 @@ def test_a_model_that_lost_its_points_is_doubted(posed: PosedFeatures) -> None:
     collapsed = replace(agreement(posed, []), kept_share=0.09)
     assert collapsed.doubtful
     assert collapsed.reason(np.arange(VIEWS)).startswith("only 9 % of the points remain")
+
+
+def test_a_model_with_few_points_is_doubted() -> None:
+    found = verdict(passing(20))
+    assert found.doubtful
+    assert found.reason(TIMES_NS).startswith("only 20 points remain in the median view")
+
+
+def test_no_points_and_no_other_model_are_reported(turning, monkeypatch) -> None:
+    def rejects_all(model, *_, **__):
+        pycolmap.ObservationManager(model).filter_all_points3D(0, 180)
+        return model
+
+    monkeypatch.setattr("stages.pose._structure.adjust", rejects_all)
+    monkeypatch.setattr("stages.pose._structure.map_globally", lambda *_, **__: [])
+    with pytest.raises(PartNotMade, match="agree with their images"):
+        pose(keyframes(np.array(turning.images)), features=400)
 
 
 @pytest.mark.slow

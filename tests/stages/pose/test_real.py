@@ -105,9 +105,11 @@ def followed(path: Path, *words: str) -> tuple[list[Views], list[str]]:
 
 @pytest.mark.slow
 def test_a_slow_pan_by_hand_becomes_a_place_that_keeps_its_points(data: Path):
-    grown, _ = followed(data / "action-sam2/bedroom.mp4", "keyframe.interval_s=null")
+    """Its depth is wrong: the camera hardly moves, and the bed and a mirror do."""
+    grown, warnings = followed(data / "action-sam2/bedroom.mp4", "keyframe.interval_s=null")
     assert min(len(views.points) for views in grown) >= 60
     assert len(grown[-1].index) == grown[-1].candidates
+    assert any("the poses are not reliable" in text for text in warnings)
 
 
 @pytest.mark.slow
