@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pipeline.scheduling.tasks import StageState, StreamInfo, Task, WorkItem
 from pipeline.worker import MessageRef
 
-__all__ = ["Decision", "Ready", "Release", "Restart", "Skipped"]
+__all__ = ["Decision", "PlaceCutShort", "Ready", "Release", "Restart", "Skipped"]
 
 
 @dataclass(frozen=True)
@@ -41,4 +41,12 @@ class Skipped:
     item: WorkItem
 
 
-Decision = Ready | Release | Restart | Skipped
+@dataclass(frozen=True)
+class PlaceCutShort:
+    """A stage has missed a state of a growing place that no later one continues."""
+
+    stream: StreamInfo
+    stage: StageState
+
+
+Decision = Ready | Release | Restart | Skipped | PlaceCutShort

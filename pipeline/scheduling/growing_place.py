@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pipeline.chain import PARTS, sections
 from pipeline.config import BEHIND_S, BEHIND_WARNING
 from pipeline.contract.places import keeps_beginning
-from pipeline.scheduling.decisions import Decision, Ready, Release
+from pipeline.scheduling.decisions import Decision, PlaceCutShort, Ready, Release
 from pipeline.scheduling.tasks import Outputs, StageState, StreamInfo, Task, WorkItem
 from pipeline.worker import MessageRef, Processed
 
@@ -60,6 +60,8 @@ class _Part:
     left: deque[StageState] = field(default_factory=deque[StageState])
     """Stages that have not received this state."""
     task: Task | None = None
+    missed: tuple[StageState, tuple[int, ...]] | None = None
+    """Stage for which the last state was lost, and its `_State.index`."""
     repeats: bool = False
     """Whether this state passes through the stages again, unless another one waits by then."""
     seconds: float = 0.0
@@ -144,15 +146,15 @@ class GrowingPlace:
             part.state.index = outcome.index or part.state.index
             part.seconds += seconds
 
-    def is_archived(self, task: Task) -> bool:
-        """Return whether no later state can replace that of a task."""
-        part = self._part_of(task)
-        return part is not None and part is not self._splats and part.state.archived
-
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
         part = self._part_of(task)
         if part is not None:
+            if part is not self._splats and part.state.archived:
+                self._decisions.append(PlaceCutShort(self.info, task.stage))
+            elif part in self._reconstruction[1:]:
+                # The poses report what they miss.
+                part.missed = task.stage, part.state.index
             self._release(part.state.messages)
             part.task, part.state = None, _State()
             self._leave(part)
@@ -226,6 +228,7 @@ class GrowingPlace:
                 if any(len(after.waiting) > MOST_WAITING for after in self._after(part)[:1]):
                     return
                 part.state, part.left = part.waiting.popleft(), deque(part.stages)
+                self._check_missed(part)
                 if len(part.waiting) == MOST_WAITING and part is not self._parts[0]:
                     self._advance(self._parts[self._parts.index(part) - 1])
             elif part.left:
@@ -234,6 +237,13 @@ class GrowingPlace:
                 part.left, part.repeats = deque(part.stages), False
             else:
                 self._leave(part)
+
+    def _check_missed(self, part: _Part) -> None:
+        """Report a lost state unless the one that a part begins continues it."""
+        if part.missed is not None:
+            (stage, index), part.missed = part.missed, None
+            if not keeps_beginning(index, part.state.index):
+                self._decisions.append(PlaceCutShort(self.info, stage))
 
     def _offer(self, part: _Part, stage: StageState) -> None:
         taken = None if stage.stopped else stage.planned.link.ports.take(part.state.messages)

@@ -31,7 +31,7 @@ from pipeline.scheduling.backend import (
     WorkerStarted,
 )
 from pipeline.scheduling.dataflow import Dataflow
-from pipeline.scheduling.decisions import Decision, Ready, Release, Restart, Skipped
+from pipeline.scheduling.decisions import Decision, PlaceCutShort, Ready, Release, Restart, Skipped
 from pipeline.scheduling.object_store_budget import ObjectStoreBudget
 from pipeline.scheduling.pools import Worker, WorkerPool
 from pipeline.scheduling.stage_failures import StageFailures
@@ -213,6 +213,9 @@ class Scheduler:
                 case Skipped():
                     hooks = self._workers.stream_of(decision.stream).hooks
                     hooks.on_skipped(decision.stage, decision.item)
+                case PlaceCutShort():
+                    stream = self._workers.stream_of(decision.stream)
+                    self._stage_failures.place_cut_short(stream, decision.stage)
                 case Restart():
                     stream = self._workers.stream_of(decision.stream)
                     if not stream.ended:

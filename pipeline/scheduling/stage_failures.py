@@ -24,6 +24,7 @@ __all__ = ["StageFailures", "withdraw"]
 
 MOST_LOSSES = 8
 """Number of times in a row that a task's arguments may be lost before the run stops trying."""
+LOST = "a state of the place was lost in the object store"
 
 log = logging.getLogger(__name__)
 
@@ -62,14 +63,14 @@ class StageFailures:
 
     def _state_lost(self, stream: Stream, task: Task) -> None:
         """Skip a state of a growing place; it cannot be computed again."""
-        stage, why = task.stage, "a state of the place was lost in the object store"
-        if stream.dataflow.growing.is_archived(task):
-            stage.planned.tainted = True
-            stage.lost.append(Loss(what="the end of an earlier place", why=why))
-            stream.hooks.on_reported(stage.name, stage.lost[-1])
-        else:
-            log.warning("%s: %s; %s continues with the next one", task.where, why, stage.name)
+        log.warning("%s: %s; %s continues with the next one", task.where, LOST, task.stage.name)
         stream.dataflow.grown(task, None)
+
+    def place_cut_short(self, stream: Stream, stage: StageState) -> None:
+        """Report that such a state was the last one of its place."""
+        stage.planned.tainted = True
+        stage.lost.append(Loss(what="the end of an earlier place", why=LOST))
+        stream.hooks.on_reported(stage.name, stage.lost[-1])
 
     def failed(
         self, stream: Stream, stage: StageState, task: Task | None, failure: Failure

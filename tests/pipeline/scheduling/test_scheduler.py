@@ -307,17 +307,16 @@ def test_a_finished_place_is_lost_before_it_is_saved(name: str, tmp_path: Path, 
     assert (made["exit"], made["artifacts"]) == (0, local(source, words)["artifacts"])
 
 
-@pytest.mark.parametrize("archived", [[], [4]])
+@pytest.mark.parametrize("ends", [[], ["pose.archived=[4]"], ["pose.leaves=[4]"]])
 def test_a_lost_state_of_a_place_is_reported(
-    archived: list[int], tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ends: list[str], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     faults = Faults(vanishes={("depth/scripted", "film")})
-    words = (*GROWING, f"pose.archived={archived}")
-    FaultyRun([film(tmp_path)], tmp_path / "out", faults, *words).go()
+    FaultyRun([film(tmp_path)], tmp_path / "out", faults, *GROWING, *ends).go()
     made = outcome(tmp_path / "out" / "film")
     assert "depth/scripted continues with the next one" in caplog.text
     lost = [what for what, _ in made["stages"]["depth/scripted"][3]]
-    assert (made["exit"], lost) == ((4, ["the end of an earlier place"]) if archived else (0, []))
+    assert (made["exit"], lost) == ((4, ["the end of an earlier place"]) if ends else (0, []))
 
 
 @pytest.mark.parametrize("seed", range(SEEDS * 3))
