@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pipeline.native_threads import SETTINGS
+from pipeline.signals import blocked_signals
 
 __all__ = ["WorkerProcess", "prestart", "take_process"]
 
@@ -75,14 +76,15 @@ def _start(modules: tuple[str, ...]) -> WorkerProcess:
     log, name = tempfile.mkstemp()
     os.unlink(name)
     try:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "pipeline.worker", *map(str, pair), *modules],
-            pass_fds=pair,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            env=environment,
-        )
+        with blocked_signals():
+            process = subprocess.Popen(
+                [sys.executable, "-m", "pipeline.worker", *map(str, pair), *modules],
+                pass_fds=pair,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=environment,
+            )
     finally:
         theirs.close()
         stopped.close()

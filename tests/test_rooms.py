@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 
 ROOMS = (
     ("errors",),
-    ("version", "atomic", "native_threads", "shared_memory"),
+    ("version", "atomic", "native_threads", "shared_memory", "signals"),
     ("worker_process",),
     ("weights",),
     ("contract",),

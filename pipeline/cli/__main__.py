@@ -8,6 +8,7 @@ import os
 import sys
 from contextlib import suppress
 
+from pipeline.cli.standard_streams import guard_stderr
 from pipeline.native_threads import LIVE_SETTINGS, SETTINGS
 from pipeline.worker_process import prestart
 
@@ -28,6 +29,7 @@ def main() -> int:
     try:
         if sys.argv[1:2] and sys.argv[1] in READ_FILMS:
             prestart(*DECODE)
+            guard_stderr()
         from pipeline.cli.main import INTERRUPTED
         from pipeline.cli.main import main as run
         from pipeline.worker import keep_freed

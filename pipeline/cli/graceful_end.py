@@ -2,35 +2,43 @@
 
 from __future__ import annotations
 
-import os
 import signal
+import sys
 import threading
+import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, Self
 
+from pipeline.signals import STOP_SIGNALS
 from pipeline.worker import stop_sources
 
 __all__ = ["GracefulEnd"]
 
-ASK_AGAIN_S = 0.5
+ASK_AGAIN_S = 0.1
 """The camera may not be open yet when it is to be stopped."""
+REPEATED_S = 0.25
+"""Time within which signals count as one: `timeout` signals its child, and then the whole group."""
 
 
 class GracefulEnd:
-    """Within this context, the first Ctrl-C or SIGTERM calls `stop`, and the second one aborts."""
+    """Within this context, the first Ctrl-C or SIGTERM calls `stop`, and the second one aborts.
+
+    The hangup of a terminal calls `stop` too, unless it is ignored (`nohup`), and never aborts.
+    """
 
     def __init__(self, stop: Callable[[], None] = stop_sources) -> None:
         self._stop = stop
-        self._heard = 0
+        self._heard_at: float | None = None
         self._before: dict[int, Any] = {}
         self._left = threading.Event()
 
     def __enter__(self) -> Self:
         # Python handles signals in the main thread only; elsewhere the caller is responsible.
         if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGINT, signal.SIGTERM):
-                self._before[number] = signal.signal(number, self._hear)
+            for number in STOP_SIGNALS:
+                if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
+                    self._before[number] = signal.signal(number, self._hear)
             threading.Thread(target=self._ask_again, name="graceful-end", daemon=True).start()
         return self
 
@@ -40,16 +48,19 @@ class GracefulEnd:
             signal.signal(number, before)
 
     def _ask_again(self) -> None:
+        # A signal handler may interrupt anything, so the message is printed here.
+        while self._heard_at is None:
+            if self._left.wait(ASK_AGAIN_S):
+                return
+        text = "\nreel3d: stopping the camera and finishing the run; once more to abort"
+        print(text, file=sys.stderr)
         while not self._left.wait(ASK_AGAIN_S):
-            if self._heard:
-                self._stop()
+            self._stop()
 
     def _hear(self, number: int, frame: FrameType | None) -> None:
-        del number, frame
-        self._heard += 1
-        if self._heard > 1:
+        del frame
+        if self._heard_at is None:
+            self._heard_at = time.monotonic()
+            self._stop()
+        elif number != signal.SIGHUP and time.monotonic() - self._heard_at > REPEATED_S:
             raise KeyboardInterrupt
-        # A signal handler may interrupt anything, so it must not use the console or a logger.
-        text = "\nreel3d: stopping the camera and finishing the run; once more to abort\n"
-        os.write(2, text.encode())
-        self._stop()

@@ -7,7 +7,6 @@ address of the page, or why there is none.
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 import threading
@@ -21,6 +20,7 @@ from pipeline.contract import Context, Event, Serving, Warn
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import Reel3dError, UsageError
+from pipeline.signals import blocked_signals
 
 __all__ = ["live_view", "live_views"]
 
@@ -38,13 +38,15 @@ def live_view(folder: Path) -> Generator[str]:
         UsageError: It cannot be served.
     """
     paths = os.pathsep.join(entry for entry in sys.path if entry)
-    process = subprocess.Popen(
-        [sys.executable, "-m", "pipeline.cli.live_view", str(folder)],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "PYTHONPATH": paths},
-    )
+    # Ctrl-C stops the camera, and the page remains while the run is finished.
+    with blocked_signals():
+        process = subprocess.Popen(
+            [sys.executable, "-m", "pipeline.cli.live_view", str(folder)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env={**os.environ, "PYTHONPATH": paths},
+        )
     assert process.stdin is not None
     assert process.stdout is not None
     try:
@@ -98,8 +100,6 @@ def _report(event: Event) -> None:
 
 def main() -> int:
     """Serve the page until standard input ends; return the exit code after an error."""
-    # Ctrl-C stops the camera, and the page remains while the run is finished.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(NICENESS)
     threading.Thread(target=_end_with_parent, daemon=True).start()
     config = options_of(VIEW, "web").model_validate({"wait": True})

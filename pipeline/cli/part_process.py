@@ -23,8 +23,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
+from pipeline.cli.standard_streams import guard_stderr
 from pipeline.contract.wall_clock import started_at
 from pipeline.errors import DiskFull, Reel3dError
+from pipeline.signals import blocked_signals
 from pipeline.telemetry import Meter, SilentListener, configure
 from pipeline.worker import keep_freed, stop_sources
 
@@ -59,15 +61,16 @@ class PartProcess:
         self.disk_full = False
         self._started_ns: int | None = None
         paths = os.pathsep.join(entry for entry in sys.path if entry)
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", "pipeline.cli.part_process"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            # Ctrl-C is for the parent. In a session of its own, `nice` would have no effect.
-            process_group=0,
-            env={**os.environ, "PYTHONPATH": paths},
-        )
+        with blocked_signals():
+            self._process = subprocess.Popen(
+                [sys.executable, "-m", "pipeline.cli.part_process"],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+                # For `kill` and `give_way`. In a session of its own, `nice` would have no effect.
+                process_group=0,
+                env={**os.environ, "PYTHONPATH": paths},
+            )
         self._reader = threading.Thread(target=self._listen, name="part", daemon=True)
         self._reader.start()
         # An address may hold a login, and command lines are public.
@@ -180,7 +183,7 @@ def main() -> int:
     from pipeline.api import Launch
     from pipeline.api.display import ListenerDisplay
 
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    guard_stderr()
     configure()
     keep_freed()
     tell, sys.stdout = sys.stdout, sys.stderr

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
@@ -18,6 +19,7 @@ from pipeline.api.display import TerminalDisplay
 from pipeline.cli.graceful_end import GracefulEnd
 from pipeline.cli.index import write_index
 from pipeline.cli.live_view import live_views
+from pipeline.cli.standard_streams import print_line
 from pipeline.config import is_override
 from pipeline.contract import Source
 from pipeline.errors import DiskFull, Reel3dError, UsageError
@@ -133,7 +135,7 @@ def run_command(
                 runs += 1
                 if not options.quiet:
                     _summarize(outcome, console)
-                print(outcome.folder, flush=True)
+                print_line(outcome.folder, sys.stdout)
             code = max(code, outcome.exit_code)
     if len(launch.sources) > 1 and runs:
         page = write_index(launch.parent)

@@ -11,7 +11,6 @@ import argparse
 import os
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +21,7 @@ from pipeline.cli.argument_types import duration, limit
 from pipeline.cli.recorder import record_command
 from pipeline.cli.run import run_command
 from pipeline.cli.shared_options import add_license_option, add_runner_options
+from pipeline.cli.standard_streams import print_line
 from pipeline.config import is_override, load, presets
 from pipeline.errors import PartNotMade, UsageError
 from pipeline.sources import is_camera, mask, plain_path
@@ -190,20 +190,15 @@ class EventPrinter:
         self._console = console
         self._folders_only = folders_only
         self._out = sys.stdout
-        self._closed = False
 
     def __call__(self, event: str) -> None:
         """Print a line."""
-        if self._closed or (self._folders_only and event.startswith("{")):
+        if self._folders_only and event.startswith("{"):
             return
-        try:
-            # On a terminal, what replaces it prints above the progress bars.
-            print(event, file=sys.stdout if self._out.isatty() else self._out, flush=True)
-        except (OSError, ValueError):
-            self._closed = True
-            # What is printed at the end must not fail.
-            with suppress(OSError, ValueError):
-                os.dup2(os.open(os.devnull, os.O_WRONLY), self._out.fileno())
+        if sys.stdout is not self._out and self._out.isatty():
+            # Above the progress bars.
+            self._console.out(event, highlight=False)
+        elif not print_line(event, self._out):
             _report(
                 self._console,
                 "nothing reads standard output any more; events are still written to events.jsonl",

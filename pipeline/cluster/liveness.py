@@ -52,8 +52,8 @@ class Liveness:
         """
         if what := self._ended():
             raise WorkerDied(
-                f"Ray has ended under this run ({what}); what was finished is kept, and the same "
-                "command with --resume continues"
+                f"Ray has ended under this run ({what}); what was finished is kept, and for a "
+                "file, the same command with --resume continues"
             )
 
     def _ended(self) -> str:

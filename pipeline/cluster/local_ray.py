@@ -18,6 +18,7 @@ from typing import Any
 from pipeline.cluster.ray_internals import (
     loopback,
     only_what_is_needed,
+    own_process_groups,
     patient_start,
     read_token,
     silent_daemons,
@@ -86,7 +87,7 @@ def start_ray(**options: Any) -> None:
 
     for left in reversed(range(STARTS)):
         try:
-            with patient_start():
+            with patient_start(), own_process_groups():
                 ray.init(
                     address="local",
                     include_dashboard=False,

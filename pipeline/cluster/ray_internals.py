@@ -10,15 +10,19 @@ import importlib
 import json
 import logging
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any
 
 __all__ = [
     "confine_replica",
     "loopback",
     "only_what_is_needed",
+    "own_process_groups",
     "patient_start",
     "read_token",
     "silent_daemons",
@@ -119,6 +123,18 @@ def _start_nothing(node: Any, **named: Any) -> None:
 
 def _not_wanted() -> ImportError:
     return ImportError("not wanted here")
+
+
+@contextmanager
+def own_process_groups() -> Generator[None]:
+    """Keep Ray's daemons from the signals to the whole command, after which a camera is finished.
+
+    They cannot block SIGTERM, since Ray stops them with it. Linux ends them with their parent;
+    elsewhere, Ray needs them in its process group for that.
+    """
+    start = partial(subprocess.Popen, process_group=0 if sys.platform == "linux" else None)
+    with replaced("ray._private.services:ConsolePopen", start, "a closed terminal ends it at once"):
+        yield
 
 
 def read_token() -> bool:

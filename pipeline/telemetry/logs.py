@@ -164,10 +164,15 @@ class _JsonLines(logging.Formatter):
 
 
 class _Text(logging.Formatter):
-    """Formats `logger: message (stream=gate clip=…)`; non-printable characters are escaped."""
+    """Formats `logger: message (stream=gate clip=…)`; non-printable characters are escaped.
+
+    Warnings and errors of this package are meant for users, and begin with `reel3d` instead.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         ids = " ".join(f"{name}={value}" for name, value in record.__dict__["ids"].items())
-        said = f"{record.name}: {record.getMessage()}" + (f" ({ids})" if ids else "")
+        ours = record.name.startswith(("pipeline.", "stages."))
+        name = "reel3d" if ours and record.levelno >= logging.WARNING else record.name
+        said = f"{name}: {record.getMessage()}" + (f" ({ids})" if ids else "")
         said = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in said)
         return "\n".join(part for part in (said, record.exc_text, record.stack_info) if part)

@@ -423,8 +423,6 @@ def _end_with_parent() -> None:
 
 def serve_parent() -> None:
     """Run the child: serve the parent through the file descriptors in argv."""
-    # Ctrl-C reaches the whole process group; the parent decides when the child stops.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
     faulthandler.enable()
     configure()
     keep_freed()

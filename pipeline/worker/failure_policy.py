@@ -15,6 +15,7 @@ from pipeline.errors import (
     StoppedEarly,
     WorkerDied,
 )
+from pipeline.storage import STATE
 from pipeline.worker.protocol import Failure
 
 __all__ = ["Verdict", "judge_source", "judge_stage", "no_frames", "one_line"]
@@ -51,6 +52,8 @@ def judge_stage(failure: Failure, stage: str, *, one_clip: bool) -> Verdict:
     known = NAMED.get(failure.kind)
     if known is None:
         why = f"a bug in {stage}: {one_line(failure)}; errors.jsonl holds the traceback"
+        if failure.kind == "FileNotFoundError" and f"{STATE}/scratch/" in failure.text:
+            why = "its working files are gone; do not delete or move a run folder that is in use"
         costs = "clip" if one_clip else "stage"
         return Verdict(costs=costs, state="failed", why=why, detail=failure.detail)
     if issubclass(known, OutputError):

@@ -51,6 +51,7 @@ def command(cwd: Path, *words: str, **more: str) -> Iterator[subprocess.Popen[st
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
+        process_group=0,
     )
     try:
         yield process
@@ -211,6 +212,51 @@ def test_a_signal_before_the_first_picture_leaves_nothing(film: Path, tmp_path: 
     assert (process.returncode, stdout) == (130, "")
     assert stderr.splitlines()[-1].endswith("was stopped before its first frames were processed")
     assert list((tmp_path / "runs").iterdir()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--split", "1h")], ids=["one folder", "parts"])
+def test_a_signal_to_every_process_finishes_the_run(
+    film: Path, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    """That is how systemd stops a service."""
+    words = ("--out", str(tmp_path / "out"), *options, "report.model=none", *UNDERSTAND)
+    with (
+        Loopback(film, loop=True) as server,
+        command(tmp_path, "watch", server.url(), *words) as process,
+    ):
+        assert process.stdout is not None
+        assert process.stdout.readline()
+        parent = psutil.Process(process.pid)
+        for one in (*parent.children(recursive=True), parent):
+            one.terminate()
+        stdout, stderr = process.communicate(timeout=100)
+    assert process.returncode == 0, stderr
+    assert "SIGTERM" not in stderr
+    assert {stage["state"] for stage in clips_in(Path(stdout.splitlines()[-1]))} == {"made"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["local", "cluster"])
+def test_a_signal_to_the_group_finishes_the_run_without_a_reader(
+    film: Path, tmp_path: Path, runner: str
+) -> None:
+    """A closed terminal does the same, and so does Ctrl-C with `2>&1 | tee`."""
+    out = tmp_path / "out"
+    words = ("--out", str(out), "--runner", runner, "report.model=none", *UNDERSTAND)
+    with (
+        Loopback(film, loop=True) as server,
+        command(tmp_path, "watch", server.url(), *words) as process,
+    ):
+        assert process.stdout is not None
+        assert process.stderr is not None
+        assert process.stdout.readline()
+        process.stdout.close()
+        process.stderr.close()
+        process.stdout = process.stderr = None
+        os.killpg(process.pid, signal.SIGTERM)
+        assert process.wait(100) == 0
+    assert {stage["state"] for stage in clips_in(out)} == {"made"}
 
 
 @pytest.mark.slow

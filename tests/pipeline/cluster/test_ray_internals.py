@@ -16,6 +16,7 @@ PATCHED = (
     "ray._private.node:Node.start_api_server",
     "ray._private.utils:get_dashboard_dependency_error",
     "ray._private.services:get_node",
+    "ray._private.services:ConsolePopen",
     "ray._private.services:_build_python_executable_command_memory_profileable",
     "ray._private.ray_constants:ENABLE_RAY_CLUSTER",
     "ray._private.worker:listen_error_messages",

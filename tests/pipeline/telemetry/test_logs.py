@@ -137,6 +137,14 @@ def test_no_way_into_a_record_keeps_a_password(logged):
     assert "test_no_way_into_a_record" in lines[3]["stack"]
 
 
+def test_warnings_for_users_begin_with_the_name_of_the_command():
+    stream = io.StringIO()
+    configure(LogSettings(level="info"), stream)
+    logging.getLogger("pipeline.local.runner").warning("behind")
+    logging.getLogger("pipeline.local.runner").info("opened")
+    assert stream.getvalue() == "reel3d: behind\npipeline.local.runner: opened\n"
+
+
 def test_text_is_one_line_and_json_survives_any_name():
     stream = io.StringIO()
     configure(LogSettings(), stream)

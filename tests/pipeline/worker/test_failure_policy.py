@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from pipeline.contract import Loss
 from pipeline.errors import OutputError, SourceError, UsageError
+from pipeline.storage import RunFolder
 from pipeline.worker.failure_policy import Verdict, judge_source, judge_stage, no_frames
 from pipeline.worker.protocol import Failure
 
@@ -23,6 +26,17 @@ def test_a_bug_on_one_clip_costs_the_clip() -> None:
         detail="Traceback ...",
     )
     assert verdict.taints
+
+
+def test_a_deleted_run_folder_is_not_called_a_bug(tmp_path: Path) -> None:
+    def why(path: Path) -> str:
+        with pytest.raises(FileNotFoundError) as raised:
+            path.read_bytes()
+        return judge_stage(Failure.of(raised.value), "export/frames", one_clip=False).why
+
+    rows = RunFolder(tmp_path).scratch("export/frames") / "rows"
+    assert "do not delete or move a run folder" in why(rows)
+    assert why(tmp_path / "rows").startswith("a bug in export/frames")
 
 
 def test_a_bug_elsewhere_costs_the_stage() -> None:
