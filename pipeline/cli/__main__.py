@@ -8,7 +8,7 @@ import os
 import sys
 from contextlib import suppress
 
-from pipeline.cli.standard_streams import guard_stderr
+from pipeline.cli.standard_streams import guard_stderr, open_missing_streams
 from pipeline.native_threads import LIVE_SETTINGS, SETTINGS
 from pipeline.worker_process import prestart
 
@@ -22,6 +22,7 @@ DECODE = ("stages.decode.pyav", "stages.sample.adaptive")
 
 def main() -> int:
     """Run the command line; return the exit code."""
+    open_missing_streams()
     live = LIVE_SETTINGS if sys.argv[1:2] == ["watch"] else {}
     os.environ |= {**SETTINGS, **live, **os.environ}
     # Stages run in threads. By default, each waits up to 5 ms for its turn, again and again.

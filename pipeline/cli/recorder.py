@@ -258,8 +258,8 @@ class Recorder:
         elif self._current is not None:
             self._waits_in_line = True
             self._warn_once(
-                f"the camera does not accept a second connection ({why}), so some seconds are "
-                "missing between two parts"
+                f"the next part cannot connect beside this one ({why}), so it begins after its "
+                "end, and some seconds are missing between them"
             )
         elif self._first_at is None:
             raise (SourceError if code == SourceError.exit_code else Reel3dError)(why)

@@ -13,8 +13,9 @@ import threading
 from contextlib import suppress
 from typing import Any, TextIO
 
-__all__ = ["NonBlockingOutput", "guard_stderr", "print_line"]
+__all__ = ["NonBlockingOutput", "guard_stderr", "open_missing_streams", "print_line"]
 
+STDERR = 2
 PATIENCE_S = 0.5
 """Time after which a reader that takes nothing counts as stalled."""
 MOST_BACKLOG_BYTES = 1 << 20
@@ -79,6 +80,13 @@ class NonBlockingOutput(io.RawIOBase):
             with suppress(OSError):
                 while data:
                     del data[: os.write(self._descriptor, data)]
+
+
+def open_missing_streams() -> None:
+    """Open the null device in place of closed standard streams, before a file or socket does."""
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= STDERR:
+        os.set_inheritable(descriptor, True)
+    os.close(descriptor)
 
 
 def guard_stderr() -> None:

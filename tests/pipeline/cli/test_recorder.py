@@ -170,7 +170,7 @@ def test_a_camera_that_refuses_a_second_connection_is_passed_on(stage) -> None:
     first.closed = True
     yard.after(0)
     assert third.begun
-    assert "does not accept a second connection (cannot read it: it refuses" in yard.said[-1]
+    assert "cannot connect beside this one (cannot read it: it refuses" in yard.said[-1]
 
 
 def test_a_crash_costs_one_part_and_many_are_not_made_in_a_row(stage) -> None:

@@ -260,6 +260,15 @@ def test_a_signal_to_the_group_finishes_the_run_without_a_reader(
 
 
 @pytest.mark.slow
+def test_a_run_needs_no_standard_streams(film: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    words = ("watch", "--as-live", str(film), "--for", "2", "--out", str(out), *UNDERSTAND)
+    closed = ["sh", "-c", '"$@" <&- >&- 2>&-', "sh", sys.executable, "-m", "pipeline.cli", *words]
+    assert subprocess.run(closed, cwd=ROOT, check=False, timeout=150).returncode == 0
+    assert clips_in(out)[0]["state"] == "made"
+
+
+@pytest.mark.slow
 def test_the_second_signal_aborts(film: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     with (
