@@ -32,7 +32,7 @@ from stages.pose._revisits import (
     may_return,
 )
 
-__all__ = ["ClosedWay", "close_loops"]
+__all__ = ["ClosedWay", "close_loops", "compared_cameras", "describe_cameras"]
 
 EVERY, MOST_VIEWS = 2, 1000
 """Stride of the cameras that are compared, and their largest number; each takes up to 0.4 MB."""
@@ -93,16 +93,12 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
     images close no loop, but are corrected.
     """
     time_us, poses, owner = cameras_of(way)
-    nodes = np.arange(len(poses))[::-1][:: max(EVERY, -(-len(poses) // MOST_VIEWS))][::-1]
+    nodes = compared_cameras(len(poses), among=len(poses))
     # Loops within a stretch are closed already.
     end_us = np.array([one.time_us[-1] for one in way])[owner[nodes]]
     compared = may_return(poses[nodes]) & (time_us[nodes] > end_us[:, None])
-    needed = compared.any(axis=0) | compared.any(axis=1)
-    views: dict[int, SurfaceView] = {}
-    for number, stretch in enumerate(way):
-        own = np.flatnonzero(needed & (owner[nodes] == number))
-        rows = np.searchsorted(stretch.time_us, time_us[nodes[own]])
-        views.update(zip(own.tolist(), _described(stretch, rows), strict=False))
+    needed = np.flatnonzero(compared.any(axis=0) | compared.any(axis=1))
+    views = {int(needed[n]): view for n, view in describe_cameras(way, nodes[needed]).items()}
     loops, twins = (
         [replace(one, early=int(nodes[one.early]), late=int(nodes[one.late])) for one in found]
         for found in find_revisits(views, compared, poses[nodes])
@@ -119,6 +115,22 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
     most = max(loops, key=lambda one: one.drift)
     closed = _closed(way, loops)
     return ClosedWay(way=closed, loop_ns=ends_ns(most), drift=most.drift, warning=warning)
+
+
+def compared_cameras(count: int, *, among: int) -> Array:
+    """Return the numbers of those of a way's cameras that are compared, with so many in all."""
+    return np.arange(count)[::-1][:: max(EVERY, -(-among // MOST_VIEWS))][::-1]
+
+
+def describe_cameras(way: list[Stretch], nodes: Array) -> dict[int, SurfaceView]:
+    """Return the views of some of the `cameras_of` a way, by their position in `nodes`."""
+    time_us, _, owner = cameras_of(way)
+    views: dict[int, SurfaceView] = {}
+    for number, stretch in enumerate(way):
+        own = np.flatnonzero(owner[nodes] == number)
+        rows = np.searchsorted(stretch.time_us, time_us[nodes[own]])
+        views.update(zip(own.tolist(), _described(stretch, rows), strict=False))
+    return views
 
 
 def _pictures(stretch: Stretch) -> _Pictures | None:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CLOUD",
+    "LEAST_SHARED",
     "TRAJECTORY",
     "Cloud",
     "Stretch",
@@ -67,7 +68,7 @@ class Stretch:
     moved: tuple[float, Array, Array] = (1.0, np.eye(3), np.zeros(3))
     """Scale, rotation and translation from the world of the points to that of the cameras."""
     bend: Callable[[Cloud], Cloud] | None = None
-    """Correction of the cloud after that, if loops were closed."""
+    """Correction of the cloud after that, if loops were closed or ways merged."""
 
     @classmethod
     def of(cls, views: Views, points: Points | None) -> Self:

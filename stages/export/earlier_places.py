@@ -5,7 +5,8 @@ write it, and needs `export/transforms`: all that it knows, it reads from the ca
 folders, so it continues after a restart.
 
 A way that is too long for one place leaves overlapping stretches. In the end, `joined/` beside the
-last one holds the trajectory and the cloud of all of them, with the loops between them closed.
+last one holds the trajectory and the cloud of all of them, with the loops between them closed,
+and of other ways that show the same place.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ __all__ = ["Config", "Model"]
 SURFACE, SPLATS = (CLOUD, "mesh.ply"), "splats.ply"
 FILES = (CAMERAS, TRAJECTORY, *SURFACE, SPLATS)
 MODEL = "sparse/0"
+WHOLE_WAY = "whole way"
 PRUNED = (
     "the camera has left more than {} places: small and old ones are deleted; "
     "with --split, every part keeps its own"
@@ -60,6 +62,8 @@ class Model(Stage[Config]):
         """Start with the folders that there are."""
         super().open(context)
         self._pruned = False
+        self._finished: list[Stretch] = []
+        """The way that ends with the finished place, once there is one."""
 
     def process(self, views: Views, points: Points | None = None) -> None:
         """Prepare the folder for the files of these views."""
@@ -109,48 +113,58 @@ class Model(Stage[Config]):
 
     def _join(self, last: Stretch, root: Path) -> None:
         """Write the whole way that ends with a finished place, if it has several stretches."""
-        way = way_to(last, list(_stretches(earlier_places(root)).values()))
-        if len(way) == 1:
+        self._finished = way_to(last, list(_stretches(earlier_places(root)).values()))
+        if len(self._finished) == 1:
             return
-        with publish_folder(self, JOINED, "whole way") as folder:
-            content = self._write_way(way, folder)
-        start_s, end_s = last.time_us[[0, -1]] / 1e6
-        self.warn(f"the finished place shows only {start_s:.1f}-{end_s:.1f} s; {JOINED}/ {content}")
+        self._finished, content = self._closed(self._finished)
+        with publish_folder(self, JOINED, WHOLE_WAY) as folder:
+            write_joined(self._finished, folder)
+        self.warn(f"the finished place shows only {_span([last])}; {JOINED}/ {content}")
 
     def _join_unfinished(self, root: Path) -> None:
-        """Write each other way of several stretches, beside its last one."""
-        finished = [root / JOINED, *(root / PLACES).glob(f"[0-9]*/{JOINED}")]
-        done, left = list(_stretches(finished).values()), _stretches(earlier_places(root))
-        for place, last in sorted(left.items(), key=lambda item: -item[1].time_us[0]):
-            if any(last.time_us[0] in other.time_us for other in done):
-                continue
-            way = way_to(last, list(left.values()))
-            done += way
-            if len(way) > 1:
-                with replacing_folder(place / JOINED) as folder:
-                    content = self._write_way(way, folder)
-                self.warn(f"{(place / JOINED).relative_to(root).as_posix()}/ {content}")
+        """Merge other ways that show the same place, and write each beside its last stretch."""
+        if not (unfinished := _unfinished_ways(root)):
+            return
+        from stages.export._way_merging import merge_ways
 
-    def _write_way(self, way: list[Stretch], folder: Path) -> str:
-        """Close the loops of a way and write it; return a description of what the folder holds."""
+        ways = {root: (self._finished, "")} if self._finished else {}
+        for place, way in unfinished.items():
+            ways[place] = self._closed(way) if len(way) > 1 else (way, "")
+        places = list(ways)
+        for number, merges in merge_ways([way for way, _ in ways.values()]).items():
+            place = places[number]
+            way, content = ways[place]
+            if not (content or merges):
+                continue
+            target = publish_folder(self, JOINED, WHOLE_WAY) if place == root else None
+            with target or replacing_folder(place / JOINED) as folder:
+                write_joined([*way, *(one for merge in merges for one in merge.way)], folder)
+            name = (place / JOINED).relative_to(root).as_posix()
+            if content:
+                self.warn(f"{name}/ {content}")
+            for merge in merges:
+                early_s, late_s = (ns / 1e9 for ns in merge.times_ns)
+                self.warn(
+                    f"{name}/ joins {_span(merge.way)} to {_span(way)}, since the views at "
+                    f"{early_s:.1f} and {late_s:.1f} s look the same; drift between them remains"
+                )
+
+    def _closed(self, way: list[Stretch]) -> tuple[list[Stretch], str]:
+        """Return a way with its loops closed, and a description of a folder that holds it."""
         # Few runs need the libraries that it loads.
         from stages.export._loop_closure import close_loops
 
         closed = close_loops(way)
-        write_joined(closed.way, folder)
         if closed.warning:
             self.warn(closed.warning)
-        start_s, end_s = way[-1].time_us[0] / 1e6, way[0].time_us[-1] / 1e6
-        text = (
-            f"holds cloud and trajectory of {start_s:.1f}-{end_s:.1f} s, from {len(way)} stretches"
-        )
+        text = f"holds cloud and trajectory of {_span(way)}, from {len(way)} stretches"
         if closed.loop_ns is None:
-            return f"{text} between which no loop was found"
+            return closed.way, f"{text} between which no loop was found"
         early_s, late_s = (ns / 1e9 for ns in closed.loop_ns)
         text += f"; at {late_s:.1f} s the camera returns to what it saw at {early_s:.1f} s"
         if not closed.drift:
-            return f"{text}, without drift"
-        return (
+            return closed.way, f"{text}, without drift"
+        return closed.way, (
             f"{text}, and a drift of {100 * closed.drift:.2g} % of that way is corrected there; "
             "some may remain in between"
         )
@@ -166,6 +180,23 @@ class Model(Stage[Config]):
         if not self._pruned:
             self._pruned = True
             self.warn(PRUNED.format(self.config.keep))
+
+
+def _span(way: list[Stretch]) -> str:
+    """Return the times of the first and the last camera of a `way_to`, as text."""
+    return f"{way[-1].time_us[0] / 1e6:.1f}-{way[0].time_us[-1] / 1e6:.1f} s"
+
+
+def _unfinished_ways(root: Path) -> dict[Path, list[Stretch]]:
+    """Return the ways that lead to no finished place, by the folder of their last stretch."""
+    finished = [root / JOINED, *(root / PLACES).glob(f"[0-9]*/{JOINED}")]
+    done, left = list(_stretches(finished).values()), _stretches(earlier_places(root))
+    ways: dict[Path, list[Stretch]] = {}
+    for place, last in sorted(left.items(), key=lambda item: -item[1].time_us[0]):
+        if not any(last.time_us[0] in other.time_us for other in done):
+            ways[place] = way_to(last, list(left.values()))
+            done += ways[place]
+    return ways
 
 
 def _stretches(folders: list[Path]) -> dict[Path, Stretch]:

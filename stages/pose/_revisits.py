@@ -9,7 +9,7 @@ Maximization for Robust Multi-Robot Map Merging", ICRA 2018).
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
 import cv2
@@ -17,7 +17,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
-from stages._geometry.transforms import invert, rotation_angle_deg, without_scale
+from stages._geometry.transforms import align_sim3, invert, rotation_angle_deg, without_scale
 from stages._rendering.point_renderer import LARGEST_DISC_PX, splat
 from stages.pose._cameras import given_camera
 from stages.pose._fast_sift import fast_sift
@@ -31,7 +31,17 @@ from stages.pose._same_place import FOUND_IN_ONE, is_confirmed
 
 pycolmap = later("pycolmap")
 
-__all__ = ["OrientedPoints", "Revisit", "SurfaceView", "find_revisits", "has_drifted", "may_return"]
+__all__ = [
+    "LEAST_VIEWS",
+    "OrientedPoints",
+    "Overlap",
+    "Revisit",
+    "SurfaceView",
+    "find_overlaps",
+    "find_revisits",
+    "has_drifted",
+    "may_return",
+]
 
 FEATURES, RETRIEVED = 700, 3
 """Number of features of a view, and of the early views that a late one is matched with."""
@@ -50,6 +60,11 @@ SLACK, SLACK_DEG = 0.05, 3.0
 """Difference between two loops at the same place, as a share of the depth, and in rotation."""
 SUPPORT = 2
 """Number of views before and after that of a loop, of which one must close a loop too."""
+LEAST_VIEWS = 2
+"""Number of views of each of two ways that must agree on their overlap."""
+AMBIGUOUS = 0.5
+"""Share of these views from which it is in doubt, if they are also found more than their depth
+away, as in equal rooms."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -144,6 +159,24 @@ class Revisit:
     """Whether the former pose shows these matches at their keypoints too."""
 
 
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Overlap:
+    """Two ways with worlds of their own that show the same place."""
+
+    target: int
+    source: int
+    """Numbers of a view of each that shows it."""
+    S_target_source: Array
+    """float64 [4, 4]: similarity from the world of the second to that of the first."""
+    views: int
+    """Number of views that agree with it, in the way that has fewer."""
+
+    def inverse(self) -> Self:
+        """Return it with both ways exchanged."""
+        S = np.linalg.inv(self.S_target_source)
+        return replace(self, target=self.source, source=self.target, S_target_source=S)
+
+
 def may_return(T_world_camera: Array) -> Array:
     """Return whether camera j could show what i did, for poses [V, 4, 4] in order: bool [V, V]."""
     centers, axes = T_world_camera[:, :3, 3], T_world_camera[:, :3, 2]
@@ -168,10 +201,36 @@ def find_revisits(
         earlier = [i for i in np.flatnonzero(compared[:, late] & far).tolist() if i in views]
         words = [views[i].features.words for i in earlier]
         for n in most_similar(views[late].features.words, words, RETRIEVED):
-            found += filter(None, [_located(views, earlier[n], late, way)])
+            early = earlier[n]
+            found += filter(None, [_located(views, early, late, way[late] - way[early])])
     kept = _supported(_consistent(found, views, way))
     closed = {one.late for one in kept}
     return kept, _supported([one for one in found if one.late not in closed])
+
+
+def find_overlaps(views: list[SurfaceView], owner: Array, compared: Array) -> list[Overlap]:
+    """Return where ways show the same place; up to one overlap for each ordered pair of them.
+
+    Args:
+        views: V views of W ways, each in the world of its way.
+        owner: The way of each, int64 [V].
+        compared: bool [W, W]: whether the views of way j are looked for in way i.
+    """
+    numbered, found = dict(enumerate(views)), dict[tuple[int, int], list[Revisit]]()
+    for late, view in enumerate(views):
+        others = np.flatnonzero(compared[owner, owner[late]]).tolist()
+        words = [views[i].features.words for i in others]
+        for n in most_similar(view.features.words, words, RETRIEVED):
+            if one := _located(numbered, others[n], late, np.inf):
+                found.setdefault((owner[one.early], owner[late]), []).append(one)
+    overlaps = {ways: _overlap(some, views) for ways, some in found.items()}
+    # A place that one way has twice is only ambiguous for the views of the other.
+    ambiguous = {frozenset(ways) for ways, (_, unique) in overlaps.items() if not unique}
+    return [
+        one
+        for ways, (one, _) in overlaps.items()
+        if one.views >= LEAST_VIEWS and frozenset(ways) not in ambiguous
+    ]
 
 
 def has_drifted(loops: list[Revisit]) -> bool:
@@ -179,8 +238,38 @@ def has_drifted(loops: list[Revisit]) -> bool:
     return bool(_supported([one for one in loops if not one.fitted_before]))
 
 
-def _located(views: dict[int, SurfaceView], early: int, late: int, way: Array) -> Revisit | None:
-    """Return the loop between two views; None unless their images confirm one."""
+def _overlap(found: list[Revisit], views: list[SurfaceView]) -> tuple[Overlap, bool]:
+    """Return what most revisits between two ways agree on, and whether it is unambiguous."""
+    late = np.array([one.late for one in found])
+    T_source = np.stack([views[one.late].T_world_camera for one in found])
+    T_target = np.stack([views[one.early].T_world_camera @ one.T_early_late for one in found])
+    S_camera = np.stack([np.diag([one.scale] * 3 + [1.0]) for one in found])
+    S = T_target @ S_camera @ invert(T_source)
+    # Row i is where the similarity of revisit i puts the cameras of the others.
+    apart = invert(T_target) @ without_scale(S[:, None] @ T_source)
+    slack = SLACK * np.array([views[one.early].depth for one in found])
+    agrees = np.linalg.norm(apart[..., :3, 3], axis=-1) <= slack
+    agrees &= rotation_angle_deg(apart[..., :3, :3]) <= SLACK_DEG
+    best = max(range(len(found)), key=lambda i: len(set(late[agrees[i]])))
+    rows, agreeing = np.flatnonzero(agrees[best]), set(late[agrees[best]])
+    # Cameras may lie on a line; the points that they show do not.
+    source, target = (
+        np.concatenate([views[late[i]].xyz @ T[i, :3, :3].T + T[i, :3, 3] for i in rows])
+        for T in (T_source, T_target @ S_camera)
+    )
+    scale, R, t = align_sim3(source, target)
+    overlap = Overlap(
+        target=found[best].early,
+        source=found[best].late,
+        S_target_source=np.vstack([np.column_stack([scale * R, t]), [0, 0, 0, 1]]),
+        views=min(len(agreeing), len({found[i].early for i in rows})),
+    )
+    elsewhere = np.linalg.norm(apart[best, :, :3, 3], axis=-1) > slack / SLACK
+    return overlap, len(agreeing & set(late[elsewhere])) < AMBIGUOUS * len(agreeing)
+
+
+def _located(views: dict[int, SurfaceView], early: int, late: int, length: float) -> Revisit | None:
+    """Return the loop between two views a way of this length apart, if their images confirm one."""
     a, b = views[early], views[late]
     in_a, in_b = match(a.features, b.features).T
     cameras = [given_camera(1, one.K.ravel(), one.size) for one in (a, b)]
@@ -213,7 +302,7 @@ def _located(views: dict[int, SurfaceView], early: int, late: int, way: Array) -
         T_early_late=T,
         scale=scale,
         points=len(pose.keypoint),
-        drift=float(moved / (way[late] - way[early])),
+        drift=float(moved / length),
         fitted_before=agree(former, pose.xyz, xy[pose.keypoint], cameras[1]),
     )
 
