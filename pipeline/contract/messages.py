@@ -478,6 +478,8 @@ class Views(StereoPair):
     holds. If false, everything is computed again, in full quality."""
     archived: bool = False
     """Whether later states of the growing place may lack these views: this one is their result."""
+    dropped_before: int = 0
+    """Source index before which the keyframes of a growing place are gone, if it had any."""
 
     @property
     def provisional(self) -> bool:

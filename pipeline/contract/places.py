@@ -88,12 +88,14 @@ def folder_of_place(number: int) -> str:
     return f"{PLACES}/{number}" if number else "."
 
 
-def keeps_beginning(before: Iterable[int], now: Iterable[int]) -> bool:
+def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: int = 0) -> bool:
     """Return whether a state continues the whole of an earlier one, by their source indices.
 
-    It does not if it is another place, or if the oldest keyframes were dropped.
+    It does not if it is another place, or if the oldest keyframes were dropped. Without its
+    `Views.dropped_before`, a drop of only a few of them passes for thinning.
     """
-    return not set(sorted(before)[:BEGINNING]).isdisjoint(now)
+    first = sorted(before)[:BEGINNING]
+    return not set(first).isdisjoint(now) and first[0] >= dropped_before
 
 
 def earlier_places(folder: Path) -> list[Path]:

@@ -36,4 +36,5 @@ def holds(folder: Path, views: Views) -> bool:
     index, here = set(views.index.tolist()), keyframes_in(folder)
     if here and (index.isdisjoint(here) or min(here) < min(index)):
         return False
-    return not any(keeps_beginning(keyframes_in(other), index) for other in earlier_places(folder))
+    earlier = map(keyframes_in, earlier_places(folder))
+    return not any(keeps_beginning(some, index, views.dropped_before) for some in earlier)

@@ -11,6 +11,7 @@ and of other ways that show the same place.
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import ClassVar, Literal
@@ -74,9 +75,10 @@ class Model(Stage[Config]):
         root = folder.parents[1] if further else folder
         index, here = set(views.index.tolist()), keyframes_in(folder)
         earlier = {other: keyframes_in(other) for other in earlier_places(root)}
-        again = [other for other, some in earlier.items() if keeps_beginning(some, index)]
+        continued = partial(keeps_beginning, now=index, dropped_before=views.dropped_before)
+        again = [other for other, some in earlier.items() if continued(some)]
         with disk_errors(folder):
-            if here and not keeps_beginning(here, index) and here not in earlier.values():
+            if here and not continued(here) and here not in earlier.values():
                 _keep(folder, root)
             if here and index.isdisjoint(here):
                 for name in (SPLATS, *(SURFACE if points is None else ())):

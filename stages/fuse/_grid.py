@@ -137,7 +137,7 @@ class Grid:
         Returns False if most moved far, or the oldest are gone.
         """
         there = {i: row for row, i in enumerate(views.index.tolist()) if i in self._integrated}
-        if self._integrated and not keeps_beginning(self._integrated, there):
+        if self._integrated and not keeps_beginning(self._integrated, there, views.dropped_before):
             return False
         self._integrated = {i: self._integrated[i] for i in there}
         voxels = {

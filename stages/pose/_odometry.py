@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from itertools import islice
 from typing import Any, ClassVar, TypeVar
@@ -104,7 +105,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 33
+    version = 34
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:
@@ -153,7 +154,11 @@ class Odometry(StructureFromMotion[C]):
         Raises:
             PartNotMade: The stream has ended and there is no place.
         """
-        keyframes = with_usable_intrinsics(keyframes)
+        made = self._places(with_usable_intrinsics(keyframes))
+        marked = partial(replace, dropped_before=int(keyframes.index[0]))
+        return tuple(map(marked, made)) if isinstance(made, tuple) else made and marked(made)
+
+    def _places(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:
         twins = self._models.twins
         self._coverage.update(keyframes)
         self._models.add(keyframes)

@@ -114,7 +114,7 @@ class Grown:
         moved = (before != after).any(axis=(1, 2)) | (scale != 1)
         for k in np.flatnonzero(moved):
             _move(parts, np.flatnonzero(owner == k), before[k], after[k], scale)
-        if not keeps_beginning(self.index.tolist(), views.index.tolist()):
+        if not keeps_beginning(self.index.tolist(), views.index.tolist(), views.dropped_before):
             # What only the dropped views saw would take the room of what is new.
             every = np.arange(len(views.index))
             seen = within_sight(parts["means"], views, every, scale * self.reach)

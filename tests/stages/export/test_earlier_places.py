@@ -20,14 +20,14 @@ KEEP = 7
 EXPORTS = ("earlier_places", "trajectory", "points", "mesh", "colmap", "transforms")
 
 
-def views_of(*places: range, growing: bool = True) -> Views:
+def views_of(*places: range, growing: bool = True, dropped_before: int = 0) -> Views:
     index = np.concatenate(places)
-    return results.views(len(index), index=index, growing=growing)
+    return results.views(len(index), index=index, growing=growing, dropped_before=dropped_before)
 
 
-def write(folder: Path, *places: range, growing: bool = True, surface: bool = True) -> None:
+def write(folder: Path, *places: range, surface: bool = True, **fields) -> None:
     """Export a state with new stages, as after a restart; its color is its first frame."""
-    views = views_of(*places, growing=growing)
+    views = views_of(*places, **fields)
     points = [points_of(places[0])] if surface else []
     for model in EXPORTS:
         options = {"keep": KEEP} if model == "earlier_places" else {}
@@ -40,9 +40,10 @@ def points_of(place: range):
     return results.points(rgb=rgb, vertices_rgb=np.full_like(plain.vertices_rgb, place[0]))
 
 
-def train(folder: Path, place: range) -> None:
+def train(folder: Path, place: range, **fields) -> None:
     """Export splats; their number is 50 more than the first frame."""
-    results.export("splats", folder, [(views_of(place), splat_scenes.scene(count=50 + place[0]))])
+    splats = splat_scenes.scene(count=50 + place[0])
+    results.export("splats", folder, [(views_of(place, **fields), splats)])
 
 
 def held(folder: Path) -> tuple[list[int], int | None, int | None, int | None]:
@@ -117,6 +118,15 @@ def test_one_that_was_not_finished_is_listed_with_a_warning(run):
     heard = results.export("earlier_places", run, [(views_of(HALL, growing=False),)])
     assert heard.artifacts == {"places/earlier-1": "unfinished place"}
     assert "places/earlier-1" in heard.warnings[0]
+
+
+def test_a_drop_of_the_first_few_keyframes_of_a_place_is_not_taken_for_thinning(tmp_path):
+    write(tmp_path, range(10, 30))
+    write(tmp_path, range(14, 32), dropped_before=14)
+    train(tmp_path, range(14, 32), dropped_before=14)
+    assert held(tmp_path) == ([*range(14, 32)], 14, 14, 14)
+    write(tmp_path, range(14, 32), growing=False, dropped_before=14)
+    assert [held(folder) for folder in earlier(tmp_path)] == [([*range(10, 30)], 10, 10, None)]
 
 
 def test_a_stretch_whose_keyframes_were_dropped_stays(tmp_path):

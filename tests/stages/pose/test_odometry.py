@@ -167,7 +167,9 @@ def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframe
     assert ends == [(12, False), (15, True), (38, False), (40, True)]
     restarted.open(Context(report=events.append))
     restarted.restore(model.snapshot())
-    restarted.process(select(both, both.index >= 28))
+    last = restarted.process(select(both, both.index >= 28))
+    assert isinstance(last, Views)
+    assert last.dropped_before == 28
     start_s, end_s = both.pts_ns[[16, 21]] / 1e9
     lost = [event.what for event in events if isinstance(event, Loss)]
     assert lost == [f"the place at {start_s:.1f}-{end_s:.1f} s"]
