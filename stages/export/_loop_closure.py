@@ -1,7 +1,8 @@
 """Closes the loops between the stretches of a long way: its cameras move, and its clouds with them.
 
 All cameras form one pose graph, in which each stretch keeps its shape as far as possible. A point
-follows the nearest cameras that face it.
+follows the nearest cameras that face it. Ways that a cut or a lost track has separated are merged
+where they show the same place; each of them is moved as a whole.
 """
 
 from __future__ import annotations
@@ -20,19 +21,21 @@ from pipeline.contract import Array, Views
 from pipeline.errors import UsageError
 from stages._geometry.transforms import invert, rotation_angle_deg, without_scale
 from stages._rendering.run_cameras import RunCameras
-from stages.export._stretches import Cloud, Stretch, cameras_of, point_spacing
+from stages.export._stretches import LEAST_SHARED, Cloud, Stretch, cameras_of, point_spacing
 from stages.pose._loops import twins_warning
 from stages.pose._pose_graph import PoseGraph, covisible
 from stages.pose._revisits import (
+    LEAST_VIEWS,
     OrientedPoints,
     Revisit,
     SurfaceView,
+    find_overlaps,
     find_revisits,
     has_drifted,
     may_return,
 )
 
-__all__ = ["ClosedWay", "close_loops", "compared_cameras", "describe_cameras"]
+__all__ = ["ClosedWay", "Merge", "close_loops", "merge_ways"]
 
 EVERY, MOST_VIEWS = 2, 1000
 """Stride of the cameras that are compared, and their largest number; each takes up to 0.4 MB."""
@@ -64,6 +67,16 @@ class ClosedWay:
     """About views that look the same but close no loop; empty if there are none."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class Merge:
+    """A way that was moved into the world of another."""
+
+    number: int
+    way: list[Stretch]
+    times_ns: tuple[int, int]
+    """Times of two views that show the same place, the earlier first."""
+
+
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Pictures:
     """The K images of a stretch."""
@@ -93,12 +106,12 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
     images close no loop, but are corrected.
     """
     time_us, poses, owner = cameras_of(way)
-    nodes = compared_cameras(len(poses), among=len(poses))
+    nodes = _compared_cameras(len(poses), among=len(poses))
     # Loops within a stretch are closed already.
     end_us = np.array([one.time_us[-1] for one in way])[owner[nodes]]
     compared = may_return(poses[nodes]) & (time_us[nodes] > end_us[:, None])
     needed = np.flatnonzero(compared.any(axis=0) | compared.any(axis=1))
-    views = {int(needed[n]): view for n, view in describe_cameras(way, nodes[needed]).items()}
+    views = {int(needed[n]): view for n, view in _describe_cameras(way, nodes[needed]).items()}
     loops, twins = (
         [replace(one, early=int(nodes[one.early]), late=int(nodes[one.late])) for one in found]
         for found in find_revisits(views, compared, poses[nodes])
@@ -117,12 +130,51 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
     return ClosedWay(way=closed, loop_ns=ends_ns(most), drift=most.drift, warning=warning)
 
 
-def compared_cameras(count: int, *, among: int) -> Array:
+def merge_ways(ways: list[list[Stretch]]) -> dict[int, list[Merge]]:
+    """Return the numbers of the ways that keep their world, each with those that move into it.
+
+    Of ways that overlap, also through others, the first one keeps its world. Ways with several
+    common cameras are not compared: `way_to` has found that their poses contradict each other.
+    """
+    times = [cameras_of(way)[0] for way in ways]
+    nodes = [_compared_cameras(len(one), among=sum(map(len, times))) for one in times]
+    usable = np.array([len(one) >= LEAST_VIEWS for one in nodes])
+    apart = np.array([[len(np.intersect1d(a, b)) < LEAST_SHARED for b in times] for a in times])
+    compared = apart & usable & usable[:, None]
+    views, owner, time_ns = list[SurfaceView](), list[int](), list[int]()
+    for number in np.flatnonzero(compared.any(axis=1)).tolist():
+        for row, view in sorted(_describe_cameras(ways[number], nodes[number]).items()):
+            views.append(view)
+            owner.append(number)
+            time_ns.append(1000 * int(times[number][nodes[number][row]]))
+    overlaps = find_overlaps(views, np.array(owner, np.int64), compared)
+    merged: dict[int, list[Merge]] = {}
+    S_first_way: dict[int, Array] = {}
+    for first in range(len(ways)):
+        if first in S_first_way:
+            continue
+        S_first_way[first], merged[first] = np.eye(4), []
+        # The best overlap that leads to another way, until there is none.
+        while found := [
+            one
+            for one in (*overlaps, *(one.inverse() for one in overlaps))
+            if owner[one.target] in S_first_way and owner[one.source] not in S_first_way
+        ]:
+            best = max(found, key=lambda one: one.views)
+            number = owner[best.source]
+            S = S_first_way[number] = S_first_way[owner[best.target]] @ best.S_target_source
+            early_ns, late_ns = sorted((time_ns[best.target], time_ns[best.source]))
+            way = [_moved(stretch, S) for stretch in ways[number]]
+            merged[first].append(Merge(number=number, way=way, times_ns=(early_ns, late_ns)))
+    return merged
+
+
+def _compared_cameras(count: int, *, among: int) -> Array:
     """Return the numbers of those of a way's cameras that are compared, with so many in all."""
     return np.arange(count)[::-1][:: max(EVERY, -(-among // MOST_VIEWS))][::-1]
 
 
-def describe_cameras(way: list[Stretch], nodes: Array) -> dict[int, SurfaceView]:
+def _describe_cameras(way: list[Stretch], nodes: Array) -> dict[int, SurfaceView]:
     """Return the views of some of the `cameras_of` a way, by their position in `nodes`."""
     time_us, _, owner = cameras_of(way)
     views: dict[int, SurfaceView] = {}
@@ -229,3 +281,14 @@ def _bent(anchors: _Anchors, corrections: Array, cloud: Cloud) -> Cloud:
     normals = np.einsum("nij,nj->ni", S[:, :, :3], normals)
     normals /= np.maximum(np.linalg.norm(normals, axis=1, keepdims=True), np.finfo(float).tiny)
     return np.einsum("nij,nj->ni", S[:, :, :3], xyz) + S[:, :, 3], normals, rgb
+
+
+def _moved(stretch: Stretch, S: Array) -> Stretch:
+    """Return a stretch after a similarity [4, 4]."""
+    poses = without_scale(S @ stretch.T_world_camera)
+    return replace(stretch, T_world_camera=poses, bend=partial(_moved_cloud, stretch, S))
+
+
+def _moved_cloud(stretch: Stretch, S: Array, cloud: Cloud) -> Cloud:
+    xyz, normals, rgb = cloud if stretch.bend is None else stretch.bend(cloud)
+    return xyz @ S[:3, :3].T + S[:3, 3], normals @ without_scale(S)[:3, :3].T, rgb

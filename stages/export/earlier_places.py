@@ -127,7 +127,7 @@ class Model(Stage[Config]):
         """Merge other ways that show the same place, and write each beside its last stretch."""
         if not (unfinished := _unfinished_ways(root)):
             return
-        from stages.export._way_merging import merge_ways
+        from stages.export._loop_closure import merge_ways
 
         ways = {root: (self._finished, "")} if self._finished else {}
         for place, way in unfinished.items():

@@ -9,8 +9,8 @@ from scipy.spatial import cKDTree
 
 from stages._formats.ply_reader import read_ply
 from stages._rendering.scene import read_trajectory
+from stages.export._loop_closure import merge_ways
 from stages.export._stretches import Stretch, cameras_of
-from stages.export._way_merging import merge_ways
 from tests.stages.export.test_loop_closure import COUNT, RETURNED, filmed, place
 from tests.support import results
 from tests.support.scenes.geometry import rigid, turn
