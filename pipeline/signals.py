@@ -6,23 +6,29 @@ to finish the run, so their parent decides when they end.
 
 from __future__ import annotations
 
+import os
 import signal
-from collections.abc import Generator
-from contextlib import contextmanager
+import subprocess
+import sys
+from collections.abc import Mapping
+from typing import Any
 
-__all__ = ["STOP_SIGNALS", "blocked_signals"]
+__all__ = ["STOP_SIGNALS", "start_child"]
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-@contextmanager
-def blocked_signals() -> Generator[None]:
-    """Block `STOP_SIGNALS` in this thread, and permanently in the processes that it starts.
+def start_child(
+    module: str, *arguments: str, env: Mapping[str, str] = os.environ, **options: Any
+) -> subprocess.Popen[Any]:
+    """Run a module with the search path of this process, and with `STOP_SIGNALS` blocked.
 
     Unlike ignoring them, this holds if a library installs a handler, as pycolmap does for SIGTERM.
+    `options` are those of `subprocess.Popen`.
     """
+    env = {**env, "PYTHONPATH": os.pathsep.join(entry for entry in sys.path if entry)}
     before = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
-        yield
+        return subprocess.Popen([sys.executable, "-m", module, *arguments], env=env, **options)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)

@@ -12,13 +12,12 @@ import os
 import re
 import socket
 import subprocess
-import sys
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
 
 from pipeline.native_threads import SETTINGS
-from pipeline.signals import blocked_signals
+from pipeline.signals import start_child
 
 __all__ = ["WorkerProcess", "prestart", "take_process"]
 
@@ -70,21 +69,20 @@ def take_process() -> WorkerProcess:
 def _start(modules: tuple[str, ...]) -> WorkerProcess:
     ours, theirs = socket.socketpair()
     stopper, stopped = socket.socketpair()
-    environment = {**SETTINGS, **os.environ}
-    environment["PYTHONPATH"] = os.pathsep.join(entry for entry in sys.path if entry)
     pair = [theirs.fileno(), stopped.fileno()]
     log, name = tempfile.mkstemp()
     os.unlink(name)
     try:
-        with blocked_signals():
-            process = subprocess.Popen(
-                [sys.executable, "-m", "pipeline.worker", *map(str, pair), *modules],
-                pass_fds=pair,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environment,
-            )
+        process = start_child(
+            "pipeline.worker",
+            *map(str, pair),
+            *modules,
+            pass_fds=pair,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            env={**SETTINGS, **os.environ},
+        )
     finally:
         theirs.close()
         stopped.close()

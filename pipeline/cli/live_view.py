@@ -20,7 +20,7 @@ from pipeline.contract import Context, Event, Serving, Warn
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import Reel3dError, UsageError
-from pipeline.signals import blocked_signals
+from pipeline.signals import start_child
 
 __all__ = ["live_view", "live_views"]
 
@@ -37,16 +37,14 @@ def live_view(folder: Path) -> Generator[str]:
     Raises:
         UsageError: It cannot be served.
     """
-    paths = os.pathsep.join(entry for entry in sys.path if entry)
     # Ctrl-C stops the camera, and the page remains while the run is finished.
-    with blocked_signals():
-        process = subprocess.Popen(
-            [sys.executable, "-m", "pipeline.cli.live_view", str(folder)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env={**os.environ, "PYTHONPATH": paths},
-        )
+    process = start_child(
+        "pipeline.cli.live_view",
+        str(folder),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
     assert process.stdin is not None
     assert process.stdout is not None
     try:

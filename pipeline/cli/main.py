@@ -7,7 +7,6 @@ Exit codes: 0 success · 2 invalid command, configuration or output folder · 3 
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 import traceback
 from collections.abc import Sequence
@@ -26,6 +25,7 @@ from pipeline.cli.run import (
     run_command,
 )
 from pipeline.cli.shared_options import add_license_option, add_log_options, add_runner_options
+from pipeline.cli.standard_streams import discard
 from pipeline.config import presets
 from pipeline.errors import Reel3dError, UsageError
 from pipeline.renamed import check_flag
@@ -68,7 +68,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return INTERRUPTED
     except BrokenPipeError:
         # The reader of the output has exited; a second failure on flushing would only confuse.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard(sys.stdout)
         return 0
     except Exception:
         console.print(escape(traceback.format_exc()), soft_wrap=True)

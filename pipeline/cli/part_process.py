@@ -26,7 +26,7 @@ from typing import IO, Any
 from pipeline.cli.standard_streams import guard_stderr
 from pipeline.contract.wall_clock import started_at
 from pipeline.errors import DiskFull, Reel3dError
-from pipeline.signals import blocked_signals
+from pipeline.signals import start_child
 from pipeline.telemetry import Meter, SilentListener, configure
 from pipeline.worker import keep_freed, stop_sources
 
@@ -60,17 +60,14 @@ class PartProcess:
         """Why it failed, one line."""
         self.disk_full = False
         self._started_ns: int | None = None
-        paths = os.pathsep.join(entry for entry in sys.path if entry)
-        with blocked_signals():
-            self._process = subprocess.Popen(
-                [sys.executable, "-m", "pipeline.cli.part_process"],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                text=True,
-                # For `kill` and `give_way`. In a session of its own, `nice` would have no effect.
-                process_group=0,
-                env={**os.environ, "PYTHONPATH": paths},
-            )
+        self._process = start_child(
+            "pipeline.cli.part_process",
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            # For `kill` and `give_way`. In a session of its own, `nice` would have no effect.
+            process_group=0,
+        )
         self._reader = threading.Thread(target=self._listen, name="part", daemon=True)
         self._reader.start()
         # An address may hold a login, and command lines are public.

@@ -13,7 +13,7 @@ import threading
 from contextlib import suppress
 from typing import Any, TextIO
 
-__all__ = ["NonBlockingOutput", "guard_stderr", "open_missing_streams", "print_line"]
+__all__ = ["NonBlockingOutput", "discard", "guard_stderr", "open_missing_streams", "print_line"]
 
 STDERR = 2
 PATIENCE_S = 0.5
@@ -105,12 +105,17 @@ def guard_stderr() -> None:
     atexit.register(restore)
 
 
+def discard(file: TextIO) -> None:
+    """Send what is written to a file from now on to the null device."""
+    with suppress(OSError, ValueError), open(os.devnull, "wb") as nowhere:
+        os.dup2(nowhere.fileno(), file.fileno())
+
+
 def print_line(line: object, file: TextIO) -> bool:
     """Print a line; return False if its reader is gone. Later lines are then discarded."""
     try:
         print(line, file=file, flush=True)
     except (OSError, ValueError):
-        with suppress(OSError, ValueError), open(os.devnull, "wb") as nowhere:
-            os.dup2(nowhere.fileno(), file.fileno())
+        discard(file)
         return False
     return True

@@ -158,6 +158,11 @@ class Revisit:
     fitted_before: bool
     """Whether the former pose shows these matches at their keypoints too."""
 
+    @property
+    def S_early_late(self) -> Array:
+        """`T_early_late` with the `scale`, float64 [4, 4]."""
+        return self.T_early_late @ np.diag([self.scale] * 3 + [1.0])
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Overlap:
@@ -242,20 +247,19 @@ def _overlap(found: list[Revisit], views: list[SurfaceView]) -> tuple[Overlap, b
     """Return what most revisits between two ways agree on, and whether it is unambiguous."""
     late = np.array([one.late for one in found])
     T_source = np.stack([views[one.late].T_world_camera for one in found])
-    T_target = np.stack([views[one.early].T_world_camera @ one.T_early_late for one in found])
-    S_camera = np.stack([np.diag([one.scale] * 3 + [1.0]) for one in found])
-    S = T_target @ S_camera @ invert(T_source)
+    S_target = np.stack([views[one.early].T_world_camera @ one.S_early_late for one in found])
+    S = S_target @ invert(T_source)
     # Row i is where the similarity of revisit i puts the cameras of the others.
-    apart = invert(T_target) @ without_scale(S[:, None] @ T_source)
-    slack = SLACK * np.array([views[one.early].depth for one in found])
-    agrees = np.linalg.norm(apart[..., :3, 3], axis=-1) <= slack
-    agrees &= rotation_angle_deg(apart[..., :3, :3]) <= SLACK_DEG
+    apart = invert(without_scale(S_target)) @ without_scale(S[:, None] @ T_source)
+    depth = np.array([views[one.early].depth for one in found])
+    away = np.linalg.norm(apart[..., :3, 3], axis=-1) / depth
+    agrees = (away <= SLACK) & (rotation_angle_deg(apart[..., :3, :3]) <= SLACK_DEG)
     best = max(range(len(found)), key=lambda i: len(set(late[agrees[i]])))
     rows, agreeing = np.flatnonzero(agrees[best]), set(late[agrees[best]])
     # Cameras may lie on a line; the points that they show do not.
     source, target = (
         np.concatenate([views[late[i]].xyz @ T[i, :3, :3].T + T[i, :3, 3] for i in rows])
-        for T in (T_source, T_target @ S_camera)
+        for T in (T_source, S_target)
     )
     scale, R, t = align_sim3(source, target)
     overlap = Overlap(
@@ -264,8 +268,7 @@ def _overlap(found: list[Revisit], views: list[SurfaceView]) -> tuple[Overlap, b
         S_target_source=np.vstack([np.column_stack([scale * R, t]), [0, 0, 0, 1]]),
         views=min(len(agreeing), len({found[i].early for i in rows})),
     )
-    elsewhere = np.linalg.norm(apart[best, :, :3, 3], axis=-1) > slack / SLACK
-    return overlap, len(agreeing & set(late[elsewhere])) < AMBIGUOUS * len(agreeing)
+    return overlap, len(agreeing & set(late[away[best] > 1])) < AMBIGUOUS * len(agreeing)
 
 
 def _located(views: dict[int, SurfaceView], early: int, late: int, length: float) -> Revisit | None:
@@ -324,7 +327,7 @@ def _consistent(found: list[Revisit], views: dict[int, SurfaceView], way: Array)
         most_deg = MOST_DRIFT_DEG * np.minimum(around / around[0], 1) + SLACK_DEG
         if np.all(near & (rotation_angle_deg(apart[:, :3, :3]) <= most_deg)):
             kept.append(one)
-            corrections.append(located @ np.diag([one.scale] * 3 + [1.0]) @ invert(T_world_late))
+            corrections.append(early.T_world_camera @ one.S_early_late @ invert(T_world_late))
     return kept
 
 
