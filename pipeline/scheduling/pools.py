@@ -35,6 +35,9 @@ IDLE_S = 10.0
 START_S = 1.0
 """Cost of starting another worker: it is started once that much work is queued, or was done since
 the last start. Otherwise stages of a millisecond would get workers in turn."""
+SATURATED_S = 5.0
+"""Work that a pool must have done without a pause until cameras get another worker. After a stall,
+clips wait too, but starting a process would take the time that is needed to catch up."""
 SLOW_START_S = 30.0
 """A worker that needs a GPU and has not started after this time probably waits for one."""
 SLACK = 0.1
@@ -108,6 +111,8 @@ class WorkerPool:
     """Smoothed mean duration of a task."""
     done_s: float = 0.0
     """Total duration of the tasks done since its last worker was started."""
+    saturated_s: float = 0.0
+    """Duration of the tasks done since a worker was last idle, each at most `usual_s`."""
     recent: deque[float] = field(default_factory=lambda: deque[float](maxlen=4096))
     """Durations in seconds of the tasks since the last status report."""
     lately: deque[float] = field(default_factory=lambda: deque[float](maxlen=LIGHT_DEPTH))
@@ -150,6 +155,7 @@ class WorkerPool:
         self.lately.append(seconds)
         if len(self.lately) == LIGHT_DEPTH:
             self.usual_s = median(self.lately)
+        self.saturated_s += min(seconds, self.usual_s)
         seconds += stored_s
         self.tasks_done += 1
         self.recent.append(seconds)
@@ -249,9 +255,15 @@ class WorkerPool:
             most = min(most, max(1.0, ceil(cores * share / self.resources.cpus - SLACK)))
         elif not self.seconds:
             most = 1.0
-        if self.pending_s < START_S and self.done_s < START_S:
+        if not self._worth_a_start():
             most = min(most, max(1, len(self.workers)))
         return int(max(1, min(most, -(-self.load // self.depth))))
+
+    def _worth_a_start(self) -> bool:
+        """Return whether another worker saves more time than its start takes."""
+        if self.waiting and self.waiting[0][2].stream.live and not self.whole:
+            return self.saturated_s >= SATURATED_S
+        return max(self.pending_s, self.done_s) >= START_S
 
     def max_size(self, cores: float, gpus: float) -> int:
         """Return the number of workers that fit into so many cores and GPUs."""

@@ -218,6 +218,7 @@ class WorkerManager:
         idle = [w for w in pool.workers if w.state == "ready" and not w.tasks]
         if pool.backlog or not idle:
             return
+        pool.saturated_s = 0.0
         expects = self._expects(pool)
         for worker in idle:
             # Keep one for future tasks; if none are expected, release its process for other stages.

@@ -277,16 +277,20 @@ def test_only_what_moved_is_integrated_again(views: Views, depth: np.ndarray) ->
     stage.close()
 
 
-def test_the_surface_of_dropped_keyframes_goes_with_them(views: Views, depth: np.ndarray) -> None:
+@pytest.mark.parametrize("first", [3, 8])
+def test_the_surface_of_dropped_keyframes_goes_with_them(
+    views: Views, depth: np.ndarray, first: int
+) -> None:
     """Otherwise the grid of a long way would grow until its voxels had to be made larger."""
     growing = dataclasses.replace(views, growing=True, incremental=True)
     found = []
-    for states in ([range(10), range(8, 10)], [range(8, 10)]):
+    for states in ([range(10), range(first, 10)], [range(first, 10)]):
         stage = tsdf.Model(tsdf.Config(max_depth=100, voxel=0.05))
         stage.open(Context(threads=2))
         for rows in states:
             some = DepthMaps(depth=depth[list(rows)])
-            last = stage.process(views=select_views(growing, rows), depth=some)
+            state = dataclasses.replace(growing, dropped_before=int(views.index[rows[0]]))
+            last = stage.process(views=select_views(state, rows), depth=some)
         found.append(len(last.xyz))
         stage.close()
     assert found[0] == found[1]
