@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pipeline.native_threads import SETTINGS
 from pipeline.signals import start_child
 
-__all__ = ["WorkerProcess", "prestart", "take_process"]
+__all__ = ["WorkerProcess", "end_unused", "prestart", "take_process"]
 
 
 @dataclass(frozen=True, eq=False)
@@ -55,7 +55,7 @@ _ahead: list[WorkerProcess] = []
 
 def prestart(*modules: str) -> None:
     """Start a process for the next worker, which already imports some modules."""
-    atexit.register(_end_unused)
+    atexit.register(end_unused)
     # What fails now fails again when the worker is needed, and is reported then.
     with suppress(OSError):
         _ahead.append(_start(modules))
@@ -64,6 +64,12 @@ def prestart(*modules: str) -> None:
 def take_process() -> WorkerProcess:
     """Return a process for a worker: one that was started before, or a new one."""
     return _ahead.pop() if _ahead else _start(())
+
+
+def end_unused() -> None:
+    """End the processes of `prestart` that no worker has taken."""
+    while _ahead:
+        _ahead.pop().end()
 
 
 def _start(modules: tuple[str, ...]) -> WorkerProcess:
@@ -87,8 +93,3 @@ def _start(modules: tuple[str, ...]) -> WorkerProcess:
         theirs.close()
         stopped.close()
     return WorkerProcess(process, ours, stopper, log)
-
-
-def _end_unused() -> None:
-    while _ahead:
-        _ahead.pop().end()

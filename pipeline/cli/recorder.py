@@ -41,6 +41,7 @@ from pipeline.sources import scheme
 from pipeline.storage import LATEST, Limit, Recording, free_folder
 from pipeline.storage.recording import disk_bytes
 from pipeline.telemetry import EventFollower, Receiver
+from pipeline.worker_process import end_unused
 
 __all__ = ["PartSchedule", "Recorder", "record_command"]
 
@@ -328,6 +329,8 @@ def record_command(
     uris = [word for word in options.words if not is_override(word)]
     if len(uris) > 1 or options.runner != "local":
         raise UsageError("--split is for one camera and the local runner; start one watch for each")
+    # Each part starts its own decoder.
+    end_unused()
     arguments = {
         **{"source": uris[0], "preset": options.preset, "overrides": overrides},
         "config": None if options.config is None else str(options.config),

@@ -26,6 +26,7 @@ from pipeline.errors import SourceError
 from pipeline.lifecycle import PreparedRun, prepare
 from pipeline.scheduling import Limits, Scheduler, Worker, WorkerPool
 from pipeline.telemetry import ProgressListener, RunListener, bind
+from pipeline.worker_process import end_unused
 
 if TYPE_CHECKING:
     from pipeline.telemetry import RunStatus
@@ -61,6 +62,8 @@ class ClusterRunner:
         Raises:
             UsageError: An output folder cannot be used, or there is no cluster.
         """
+        # The decoders are actors here.
+        end_unused()
         outcomes: list[Outcome | None] = [None] * len(wanted)
         prepared: dict[int, PreparedRun] = {}
         try:

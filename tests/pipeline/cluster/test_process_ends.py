@@ -5,11 +5,15 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from typing import Any
 
+import psutil
 import pytest
 
 from pipeline.cluster.local_ray import own_signals
 from pipeline.cluster.ray_backend import death_reason
+from pipeline.cluster.runner import ClusterRunner
+from pipeline.worker_process import prestart
 
 ASKED = """
 import os, signal, time
@@ -30,6 +34,15 @@ def test_a_signal_to_end_is_not_rays() -> None:
     words = [sys.executable, "-c", ASKED]
     ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=120)
     assert (ended.returncode, ended.stdout.split()) == (0, ["heard", "went", "on"]), ended.stderr
+
+
+def test_the_process_that_was_started_for_a_decoder_is_ended() -> None:
+    before = set(psutil.Process().children())
+    prestart()
+    (process,) = set(psutil.Process().children()) - before
+    no_listener: Any = None
+    ClusterRunner(address=None).run([], no_listener)
+    assert not process.is_running()
 
 
 def test_a_signal_that_nobody_asked_for_interrupts() -> None:
