@@ -159,7 +159,7 @@ def follow(
         keeps_up = bool(late) and not grows and dropped <= MOST_DROPPED
         through_s = len(late) / skipped.at_s * costs.film.clip_s
         behind = 1.0 if keeps_up else max(1.02, load.streams / max(through_s, 1e-3))
-        latency = sorted(record_duration for _, record_duration in late)
+        latency = sorted(latency_s for _, latency_s in late)
         outcome = _outcome(
             simulation,
             skipped,
@@ -272,8 +272,8 @@ def _rows(skipped: Counters, took_s: float, simulation: Simulation) -> tuple[Row
 
 def _halves(late: list[tuple[float, float]], middle: float) -> tuple[float, float]:
     """Return the median latency before and after the middle of a window."""
-    first = sorted(record_duration for at, record_duration in late if at <= middle)
-    second = sorted(record_duration for at, record_duration in late if at > middle)
+    first = sorted(latency_s for at, latency_s in late if at <= middle)
+    second = sorted(latency_s for at, latency_s in late if at > middle)
     return _at(first, 0.5), _at(second, 0.5)
 
 

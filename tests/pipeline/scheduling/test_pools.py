@@ -84,6 +84,18 @@ def test_a_worker_that_costs_more_to_start_than_it_saves_is_not_started() -> Non
     assert made.desired_size(64, 0, made.pending_s) == 1
 
 
+def test_one_stalled_task_of_a_camera_is_no_reason_for_another_worker() -> None:
+    made = pool()
+    for place in range(20):
+        made.enqueue(task(place, StreamInfo(1, "camera", live=True)))
+    for seconds in [0.1] * LIGHT_DEPTH + [8.0]:
+        made.record_duration(seconds)
+    assert made.desired_size(2, 0, made.pending_s) == 1
+    for _ in range(50):
+        made.record_duration(0.1)
+    assert made.desired_size(2, 0, made.pending_s) == 2
+
+
 def test_gpus_bound_a_pool() -> None:
     made = filled(40, resources=Resources(cpus=1.0, gpus=0.5))
     assert made.max_size(64, 2) == 4

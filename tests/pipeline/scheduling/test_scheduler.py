@@ -409,7 +409,7 @@ def test_a_camera_gets_another_worker_for_a_slow_stage_but_not_for_a_stall(
     started = set[int]()
     while flow.tasks_done < 110:
         stalled = flow.tasks_done == 70 and workers == 1
-        slow["flow/scripted"] = 5.0 if stalled else flow_s
+        slow["flow/scripted"] = 8.0 if stalled else flow_s
         job.scheduler.step(0.25)
         started |= {one.number for one in flow.workers}
     job.go()
