@@ -397,9 +397,9 @@ def states_of_depth(tmp_path: Path, slow: dict[str, float], *words: str) -> list
     return [[float(word) for word in line.split()] for line in calls.read_text().splitlines()]
 
 
-@pytest.mark.parametrize(("flow_s", "workers"), [(0.1, 1), (0.6, 2)])
+@pytest.mark.parametrize(("flow_s", "stall_s", "workers"), [(0.1, 8.0, 1), (0.6, 0.6, 2)])
 def test_a_camera_gets_another_worker_for_a_slow_stage_but_not_for_a_stall(
-    flow_s: float, workers: int, tmp_path: Path
+    flow_s: float, stall_s: float, workers: int, tmp_path: Path
 ) -> None:
     names = ("action/scripted", "keyframe/scripted", "export/clips")
     slow = dict.fromkeys(names, 0.01) | {"sample/scripted": 0.4, "flow/scripted": flow_s}
@@ -408,8 +408,7 @@ def test_a_camera_gets_another_worker_for_a_slow_stage_but_not_for_a_stall(
     (flow,) = (pool for pool in job.scheduler.pools if pool.name == "flow/scripted")
     started = set[int]()
     while flow.tasks_done < 110:
-        stalled = flow.tasks_done == 70 and workers == 1
-        slow["flow/scripted"] = 8.0 if stalled else flow_s
+        slow["flow/scripted"] = stall_s if flow.tasks_done == 70 else flow_s
         job.scheduler.step(0.25)
         started |= {one.number for one in flow.workers}
     job.go()
