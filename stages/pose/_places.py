@@ -2,6 +2,7 @@
 
 A cut, lost tracking or a dark passage splits a video into parts. The largest part that can be
 reconstructed is the first place; what is left is tried again, together at first, then part by part.
+The parts are also tried if the whole fails: short shots are each too small a share of it.
 What still fails is reported with its times, or with the names of its files. Blank images and a
 covered lens are no place.
 """
@@ -29,6 +30,8 @@ covered lens. Measured: sensor noise 0.6, something blurred 0.7, a cloth on the 
 streets 11 to 23, and an eighth of that where they are that much darker."""
 MOST_MISSING = 0.5
 """Share of a shot's keyframes without a pose above which the whole shot counts as missing."""
+NEARLY_WHOLE = 0.8
+"""Share of all keyframes from which a part fails like the whole. Another try may take minutes."""
 
 
 class PosedPart(Protocol):
@@ -62,28 +65,52 @@ def reconstruct_places(
     Raises:
         PartNotMade: There is none; the reason is that for all keyframes together.
     """
-    places = [reconstruct(keyframes, 0)]
     detail = np.array([_detail(image) for image in keyframes.images])
-    todo = [_parts(keyframes, (detail >= BLANK) & ~np.isin(keyframes.index, places[0].index))]
+    try:
+        places = [reconstruct(keyframes, 0)]
+    except PartNotMade as error:
+        places, parts = list[P](), _parts(keyframes, detail >= BLANK)
+        failed = [(part, str(error)) for part in parts if part.mean() >= NEARLY_WHOLE]
+        todo = [[part] for part in reversed(parts) if part.mean() < NEARLY_WHOLE]
+        failed += _add_places(places, todo, keyframes, reconstruct)
+        if not places:
+            raise
+    else:
+        todo = [_parts(keyframes, (detail >= BLANK) & ~np.isin(keyframes.index, places[0].index))]
+        failed = _add_places(places, todo, keyframes, reconstruct)
+    for rows, why in failed:
+        if rows.sum() >= FEWEST or detail[rows].max() >= FAINT:
+            lost(rows, why)
+    return places
+
+
+def _add_places(
+    places: list[P],
+    todo: list[list[Array]],
+    keyframes: Keyframes,
+    reconstruct: Callable[[Keyframes, int], P],
+) -> list[tuple[Array, str]]:
+    """Add the places in some groups of `_parts`, from the last; return what failed, and why."""
+    failed: list[tuple[Array, str]] = []
     while todo:
         parts = todo.pop()
         if not parts:
             continue
         rows = np.any(parts, axis=0)
         if len(places) == MOST_PLACES:
-            lost(rows, f"at most {MOST_PLACES} places of a source are made")
+            failed.append((rows, f"at most {MOST_PLACES} places of a source are made"))
             continue
         try:
             found = _further(select(keyframes, rows), len(places), reconstruct)
         except PartNotMade as error:
             if len(parts) > 1:
                 todo += [[part] for part in reversed(parts)]
-            elif rows.sum() >= FEWEST or detail[rows].max() >= FAINT:
-                lost(rows, str(error))
+            else:
+                failed.append((rows, str(error)))
             continue
         places.append(found)
         todo.append(_parts(keyframes, rows & ~np.isin(keyframes.index, found.index)))
-    return places
+    return failed
 
 
 def join_places(places: list[P], pairs: Array, join: Callable[[P, P], P | None]) -> list[P]:

@@ -50,8 +50,8 @@ def views(some: Keyframes, rows: np.ndarray) -> Views:
 class Rooms:
     """Reconstructs the largest of the rooms that the shots show; `None` is a camera at rest."""
 
-    def __init__(self, room_of_shot: dict[int, str | None]) -> None:
-        self.room_of_shot = room_of_shot
+    def __init__(self, room_of_shot: dict[int, str | None], least_share: float = 0) -> None:
+        self.room_of_shot, self.least_share = room_of_shot, least_share
         self.lost: list[tuple[list[int], str]] = []
 
     def __call__(self, some: Keyframes, number: int) -> Views:
@@ -60,6 +60,8 @@ class Rooms:
         if not counts:
             raise PartNotMade("no parallax")
         largest = max(counts, key=lambda room: counts[room])
+        if counts[largest] < self.least_share * len(rooms):
+            raise PartNotMade(f"only {counts[largest]} of {len(rooms)}")
         return views(some, np.array([room == largest for room in rooms]))
 
     def places(self, shots: list[int]) -> list[list[int]]:
@@ -103,8 +105,22 @@ def test_a_covered_lens_is_no_lost_place(image: np.ndarray, count: int, reported
 
 
 def test_without_any_place_the_reason_is_that_of_the_whole() -> None:
-    with pytest.raises(PartNotMade, match="no parallax"):
-        Rooms({0: None, 1: None}).places([0] * 6 + [1] * 6)
+    rooms = Rooms({0: None, 1: None, 2: "attic"}, least_share=0.5)
+    with pytest.raises(PartNotMade, match="only 3 of 15"):
+        rooms.places([0] * 6 + [1] * 6 + [2] * 3)
+    assert rooms.lost == []
+
+
+def test_shots_that_are_each_too_small_a_share_of_the_whole_are_places() -> None:
+    rooms = Rooms({0: "hall", 1: None, 2: "kitchen", 3: "attic"}, least_share=0.5)
+    assert rooms.places([0] * 7 + [1] * 6 + [2] * 7 + [3] * 3) == [[0], [2]]
+    assert [why for _, why in rooms.lost] == ["no parallax", "only 3 keyframes show it"]
+
+
+def test_a_shot_that_is_nearly_the_whole_is_not_tried_twice() -> None:
+    rooms = Rooms({0: None, 1: "hall"}, least_share=0.5)
+    assert rooms.places([0] * 30 + [1] * 6) == [[1]]
+    assert rooms.lost == [(list(range(30)), "only 6 of 36")]
 
 
 def test_there_is_an_end_to_it() -> None:
@@ -191,11 +207,13 @@ def test_two_rendered_rooms_are_two_places() -> None:
 
 
 @pytest.mark.slow
-def test_each_of_five_rooms_is_a_place() -> None:
-    """None of them has a quarter of the keyframes."""
+@pytest.mark.parametrize("views", [10, 6])
+def test_each_of_five_rooms_is_a_place(views: int) -> None:
+    """None of them has a quarter of the keyframes; 6 are too few to stand for the whole film."""
     films = [arc(seed, views=10, sweep_rad=0.8, width=320, height=180) for seed in range(1, 6)]
-    places, _ = pose([film.images[:] for film in films], features=300)
-    assert sorted(place.index.tolist() for place in places) == np.arange(50).reshape(5, 10).tolist()
+    places, _ = pose([film.images[:views] for film in films], features=300)
+    expected = np.arange(5 * views).reshape(5, views).tolist()
+    assert sorted(place.index.tolist() for place in places) == expected
 
 
 def pose(shots: list[np.ndarray], **options: int) -> tuple[tuple[Views, ...], list[Event]]:
