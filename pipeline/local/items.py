@@ -18,6 +18,7 @@ __all__ = [
     "ahead_of_clip",
     "close_items",
     "is_events",
+    "is_finished",
     "is_growing",
     "keeps_last",
     "only",
@@ -81,6 +82,11 @@ def after_first(items: Items, call: Callable[[], object]) -> Items:
             yield item
     finally:
         close_items(items)
+
+
+def is_finished(item: Messages) -> bool:
+    """Return whether an item holds the poses of a place that no longer grows."""
+    return Views in item and not getattr(item[Views], "growing", False)
 
 
 def is_growing(item: Messages) -> bool:

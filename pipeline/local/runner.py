@@ -31,7 +31,6 @@ from pipeline.contract import (
     Source,
     Splats,
     Stage,
-    Views,
 )
 from pipeline.contract.places import by_type, context_of_place
 from pipeline.contract.stage import LATE_S, iterate
@@ -44,6 +43,7 @@ from pipeline.local.items import (
     ahead_of_clip,
     close_items,
     is_events,
+    is_finished,
     is_growing,
     keeps_last,
     only,
@@ -96,6 +96,8 @@ class LocalRunner:
     listener: ProgressListener
     probe: Probe | None = None
     workers_peak_bytes: int = 0
+    finished: bool = False
+    """Whether the poses of a finished place have reached a stage."""
     _place: list[Prefetch[Messages]] = field(default_factory=list[Prefetch[Any]])
     """What waits for the parts of the chain that a growing place passes through."""
     _splats: Prefetch[Messages] | None = None
@@ -207,7 +209,7 @@ class LocalRunner:
         """Pass the states of a place on, and record when it no longer grows."""
         try:
             for item in items:
-                if Views in item and not getattr(item[Views], "growing", False):
+                if is_finished(item):
                     self._finished_at = min(self._finished_at, time.monotonic())
                 yield item
             self._finished_at = min(self._finished_at, time.monotonic())
@@ -217,11 +219,6 @@ class LocalRunner:
     def overdue(self) -> bool:
         """Return whether the finished place has waited too long for earlier states."""
         return time.monotonic() > self._finished_at + SPLAT_PATIENCE_S
-
-    @property
-    def finished(self) -> bool:
-        """Whether the files of the finished place are written, except for its splats."""
-        return self._finished_at < math.inf
 
     def short_of_time(self) -> bool:
         """Return whether the growing place needs every core, and does not wait for the splats."""
@@ -427,8 +424,10 @@ class _StageRunner:
         if self._growing and (time.monotonic() < self._again_at or self._runner.overdue()):
             return
         if self._growing and self._runner.finished and not self._planned.link.ports.makes:
-            # Its splats are in another world than these files.
+            # Its splats are in another world than the files that are about to be written.
             return
+        if is_finished(item):
+            self._runner.finished = True
         if was_growing:
             # Only what is said of the latest state of the place counts.
             self._planned.meter.forget_reports()

@@ -85,8 +85,17 @@ class Stretch:
 
     def aligned(self, later: Stretch) -> Self | None:
         """Return it in the world of a later stretch; None unless that continues it."""
+        return self.in_world_of(later) if self.time_us[0] < later.time_us[0] else None
+
+    def has_poses_of(self, other: Stretch) -> bool:
+        """Return whether both have the same cameras in the same world."""
+        same = np.array_equal(self.time_us, other.time_us)
+        return same and np.allclose(self.T_world_camera, other.T_world_camera, atol=1e-6)
+
+    def in_world_of(self, later: Stretch) -> Self | None:
+        """Return it in the world of another stretch; None unless their common cameras agree."""
         _, own, other = np.intersect1d(self.time_us, later.time_us, return_indices=True)
-        if len(own) < LEAST_SHARED or self.time_us[0] >= later.time_us[0]:
+        if len(own) < LEAST_SHARED:
             return None
         scale, R, t = align_cameras(self.T_world_camera[own], later.T_world_camera[other])
         poses, centers = self.T_world_camera.copy(), later.T_world_camera[other, :3, 3]

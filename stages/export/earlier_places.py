@@ -18,9 +18,12 @@ from typing import ClassVar, Literal
 
 from pydantic import Field
 
-from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing_folder
+from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing, replacing_folder
 from pipeline.contract import Artifact, Context, Options, Points, Stage, Views
 from pipeline.contract.places import EARLIER, JOINED, PLACES, earlier_places, keeps_beginning
+from stages._formats.gaussian_ply_reader import read_splats
+from stages._formats.gaussian_ply_writer import write_gaussian_ply
+from stages._gaussians.turned_splats import moved_splats
 from stages.export._place_folders import CAMERAS, images_in, keyframes_in
 from stages.export._publish import publish_folder
 from stages.export._stretches import CLOUD, TRAJECTORY, Stretch, way_to, write_joined
@@ -84,6 +87,8 @@ class Model(Stage[Config]):
                 for name in (SPLATS, *(SURFACE if points is None else ())):
                     (folder / name).unlink(missing_ok=True)
                 here = set[int]()
+            if here and not views.growing:
+                _leave_world(folder, root, Stretch.of(views, points))
             if views.growing and again:
                 # Joined places are in the world of the one that began first.
                 first = min(again, key=lambda other: min(earlier[other]))
@@ -100,6 +105,11 @@ class Model(Stage[Config]):
         """Join and list the places that no finished one has replaced."""
         folder = self.context.folder
         assert folder is not None, "exporters are opened with a run folder"
+        if not self._finished and (last := _stretches([folder]).get(folder)):
+            self.warn(
+                f"no place was finished; the run folder holds {_span([last])} as it had grown "
+                "then, without the final checks"
+            )
         self._join_unfinished(folder)
         paths = [other.relative_to(folder).as_posix() for other in earlier_places(folder)]
         for path in paths:
@@ -215,6 +225,29 @@ def _keep(folder: Path, root: Path) -> None:
             if (folder / path).is_file():
                 (kept / path).parent.mkdir(parents=True, exist_ok=True)
                 link_or_copy(folder / path, kept / path)
+
+
+def _leave_world(folder: Path, root: Path, finished: Stretch) -> None:
+    """Move or remove what would stay beside a finished place, which has other axes and scale.
+
+    Its own splats take another minute, and may be aborted; its surface may have failed.
+    """
+    grown = _stretches([folder]).get(folder)
+    if grown is None or grown.has_poses_of(finished):
+        return
+    if finished.points is None and grown.points is not None:
+        if keyframes_in(folder) not in map(keyframes_in, earlier_places(root)):
+            _keep(folder, root)
+        for name in SURFACE:
+            (folder / name).unlink(missing_ok=True)
+    if not (folder / SPLATS).is_file():
+        return
+    moved = grown.in_world_of(finished)
+    if moved is None:
+        (folder / SPLATS).unlink()
+        return
+    with replacing(folder / SPLATS) as path:
+        write_gaussian_ply(path, moved_splats(read_splats(folder / SPLATS), *moved.moved))
 
 
 def _bring_back(earlier: Path, folder: Path) -> None:

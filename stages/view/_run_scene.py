@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from stages._formats.gaussian_encoding import opacity_bytes, take, to_bytes
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.ply_reader import read_ply
 from stages._gaussians.spherical_harmonics import SH0
+from stages._gaussians.turned_splats import moved_splats
 from stages._geometry.transforms import quaternion_wxyz, rotation_from_wxyz
 from stages._rendering.camera_path import solid_points
 from stages._rendering.overview import FIELD_OF_VIEW, Overview, overview
@@ -45,19 +46,6 @@ are in the way; farther, there are gaps between splats (chosen by eye)."""
 
 HALF_MAX = 6e4
 """Just below the largest 16-bit float, the type in which viser sends covariances."""
-
-
-@dataclass(frozen=True)
-class _ShownSplats:
-    """Splats as they were read."""
-
-    node: viser.GaussianSplatHandle
-    unit: float
-    """Scale of the node."""
-    xyz: Array
-    """Centers of the solid ones, [N, 3]."""
-    cameras: RunCameras | None
-    """The cameras of the run at that time."""
 
 
 class RunScene:
@@ -90,7 +78,6 @@ class RunScene:
         self._changes = Changes(folder)
         self._xyz = np.empty((0, 3), np.float32)
         self._splats_xyz = self._xyz
-        self._shown_splats: _ShownSplats | None = None
         self._view: Overview | None = None
         self._framed_splats = False
         self._frusta: dict[int, viser.CameraFrustumHandle] = {}
@@ -150,7 +137,6 @@ class RunScene:
                 except UsageError as error:
                     self.problems[names[0]] = str(error)
         if changed:
-            self._move_splats()
             # The run that it is compared with chooses the view.
             if self._beside is None:
                 self._frame()
@@ -203,24 +189,18 @@ class RunScene:
         path = self._folder / SPLATS
         splats = read_splats(path) if path.is_file() else None
         if splats is None or len(splats.means) == 0:
-            self._splats_xyz, self._shown_splats = np.empty((0, 3), np.float32), None
+            self._splats_xyz = np.empty((0, 3), np.float32)
             self._server.scene.remove_by_name(f"{self._root}/splats/gaussians")
             return
         splats = _most_important(splats, self._most_splats)
-        turn = np.eye(3)
         if self._fit is not None:
-            turn = self._fit.R
-            splats = replace(
-                splats,
-                means=self._fit.points(splats.means).astype(np.float32),
-                log_scales=splats.log_scales + np.float32(np.log(self._fit.scale)),
-            )
+            splats = moved_splats(splats, self._fit.scale, self._fit.R, self._fit.t)
         self._splats_xyz = solid_points(splats).astype(np.float32)
         # In other units, since 16-bit floats cannot hold the variances of small splats.
         deviation = np.exp(np.clip(splats.log_scales.astype(np.float64), -30, 30))
         unit = float(deviation.max()) / np.sqrt(HALF_MAX)
-        axes = turn @ rotation_from_wxyz(splats.quats) * (deviation / unit)[:, None, :]
-        node = self._server.scene.add_gaussian_splats(
+        axes = rotation_from_wxyz(splats.quats) * (deviation / unit)[:, None, :]
+        self._server.scene.add_gaussian_splats(
             f"{self._root}/splats/gaussians",
             centers=splats.means / unit,
             covariances=axes @ np.swapaxes(axes, 1, 2),
@@ -228,19 +208,6 @@ class RunScene:
             opacities=opacity_bytes(splats)[:, None],
             scale=unit,
         )
-        self._shown_splats = _ShownSplats(node, unit, self._splats_xyz, self.cameras)
-
-    def _move_splats(self) -> None:
-        """Let the splats follow the cameras: a finished place has other axes and another scale."""
-        shown = self._shown_splats
-        if shown is None or shown.cameras is None or self.cameras is None:
-            return
-        fit = None if self.cameras is shown.cameras else aligned(shown.cameras, self.cameras)
-        if fit is not None:
-            self._splats_xyz = fit.points(shown.xyz).astype(np.float32)
-            with self._server.atomic():
-                shown.node.wxyz, shown.node.position = quaternion_wxyz(fit.R), fit.t
-                shown.node.scale = fit.scale * shown.unit
 
     def _posed(self) -> Cameras | None:
         if self.cameras is None:

@@ -60,16 +60,18 @@ def test_the_finished_place_does_not_wait_for_starved_splats(
 
 
 @pytest.mark.slow
-def test_splats_of_a_growing_place_are_not_written_beside_the_finished_one(
-    short_film: Path, tmp_path: Path
+@pytest.mark.parametrize("finishes", [True, False])
+def test_splats_of_a_growing_place_are_written_unless_there_is_a_finished_one(
+    finishes: bool, short_film: Path, tmp_path: Path
 ) -> None:
     """The first state takes longer than the film."""
     calls = tmp_path / "calls.txt"
     words = ("splat.model=starved", "splat.wait_s=8", f"splat.calls={calls}", "export.splats=on")
-    splat_stage(short_film, tmp_path, *words)
+    splat_stage(short_film, tmp_path, *words, f"pose.finishes={finishes}")
     assert calls.read_text()
     stages = json.loads((tmp_path / "out" / "manifest.json").read_text())["stages"]
-    assert [stage["items"] for stage in stages if stage["model"] == "splats"] == [1]
+    (written,) = (stage["items"] for stage in stages if stage["model"] == "splats")
+    assert written == 1 if finishes else written >= 1
 
 
 @pytest.mark.slow

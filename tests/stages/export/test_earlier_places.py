@@ -11,18 +11,20 @@ from pipeline.contract import Views
 from pipeline.errors import require
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.ply_reader import read_ply
+from stages._geometry.transforms import rotation_from_wxyz
 from stages._rendering.run_cameras import RunCameras
 from stages.export import _renewal
 from tests.support import results, splat_scenes
 
 KITCHEN, HALL, CELLAR = range(0, 6), range(10, 15), range(20, 24)
 KEEP = 7
+TURN, SHIFT = rotation_from_wxyz(np.array([0.8, 0.2, -0.4, 0.4])), np.array([1, 2, 3])
 EXPORTS = ("earlier_places", "trajectory", "points", "mesh", "colmap", "transforms")
 
 
-def views_of(*places: range, growing: bool = True, dropped_before: int = 0) -> Views:
+def views_of(*places: range, growing: bool = True, **fields) -> Views:
     index = np.concatenate(places)
-    return results.views(len(index), index=index, growing=growing, dropped_before=dropped_before)
+    return results.views(len(index), index=index, growing=growing, **fields)
 
 
 def write(folder: Path, *places: range, surface: bool = True, **fields) -> None:
@@ -118,6 +120,61 @@ def test_one_that_was_not_finished_is_listed_with_a_warning(run):
     heard = results.export("earlier_places", run, [(views_of(HALL, growing=False),)])
     assert heard.artifacts == {"places/earlier-1": "unfinished place"}
     assert "places/earlier-1" in heard.warnings[0]
+
+
+def test_a_run_without_a_finished_place_says_what_its_files_are(tmp_path):
+    write(tmp_path, KITCHEN)
+    grown, finished = (
+        results.export("earlier_places", tmp_path, [(views_of(KITCHEN, growing=growing),)]).warnings
+        for growing in (True, False)
+    )
+    assert len(grown) == 1
+    assert "no place was finished; the run folder holds 0.2-0.4 s" in grown[0]
+    assert not finished
+
+
+def in_other_world(scale: float = 2.5) -> np.ndarray:
+    """Return the poses of the kitchen after a similarity with `TURN` and `SHIFT`."""
+    poses = results.poses(len(KITCHEN))
+    poses[:, :3] = TURN @ poses[:, :3]
+    poses[:, :3, 3] = scale * poses[:, :3, 3] + SHIFT
+    return poses
+
+
+def test_splats_follow_their_cameras_into_the_finished_world(tmp_path):
+    write(tmp_path, KITCHEN)
+    train(tmp_path, KITCHEN)
+    before = read_splats(tmp_path / "splats.ply")
+    write(tmp_path, KITCHEN, growing=False, T_world_camera=in_other_world())
+    after = read_splats(tmp_path / "splats.ply")
+    assert after.means == pytest.approx(2.5 * before.means @ TURN.T + SHIFT, abs=1e-4)
+    old, new = (
+        rotation_from_wxyz(one.quats) * np.exp(one.log_scales)[:, None] for one in (before, after)
+    )
+    assert new == pytest.approx(2.5 * TURN @ old, abs=1e-4)
+    assert not earlier(tmp_path)
+
+    # As with --resume: the file must keep its checksum.
+    written = (tmp_path / "splats.ply").stat().st_mtime_ns
+    write(tmp_path, KITCHEN, growing=False, T_world_camera=in_other_world())
+    assert (tmp_path / "splats.ply").stat().st_mtime_ns == written
+
+
+def test_splats_whose_cameras_contradict_the_finished_ones_are_removed(tmp_path):
+    write(tmp_path, KITCHEN)
+    train(tmp_path, KITCHEN)
+    write(tmp_path, KITCHEN, growing=False, T_world_camera=in_other_world(-1))
+    assert held(tmp_path) == ([*KITCHEN], 0, 0, None)
+
+
+def test_if_the_finished_place_has_no_surface_the_grown_one_stays_with_its_own_cameras(tmp_path):
+    write(tmp_path, KITCHEN)
+    train(tmp_path, KITCHEN)
+    write(tmp_path, KITCHEN, surface=False, growing=False, T_world_camera=in_other_world())
+    assert held(tmp_path) == ([*KITCHEN], None, None, 0)
+    (kept,) = earlier(tmp_path)
+    assert held(kept) == ([*KITCHEN], 0, 0, 0)
+    assert RunCameras.read(kept).T_world_camera == pytest.approx(results.poses(len(KITCHEN)))
 
 
 def test_a_drop_of_the_first_few_keyframes_of_a_place_is_not_taken_for_thinning(tmp_path):

@@ -182,29 +182,6 @@ def test_splats_keep_shape_and_color(server, run_folder):
     assert rgba[:, 3] == pytest.approx(1 / (1 + np.exp(-splats.opacity_logits)), abs=0.003)
 
 
-def test_splats_follow_their_cameras_into_the_finished_world(server, run_folder):
-    splats = splat_scenes.scene(count=50)
-    replace(run_folder, "splats", splats)
-    scene = RunScene(server, run_folder, most_points=1000, most_splats=1000)
-    scene.update()
-    turn = rotation_from_wxyz(np.array([0.9, 0.1, -0.3, 0.2]))
-    poses = results.views().T_world_camera.copy()
-    poses[:, :3, 3] = 2.5 * poses[:, :3, 3] @ turn.T + [1, 2, 3]
-    poses[:, :3, :3] = turn @ poses[:, :3, :3]
-
-    def shown() -> np.ndarray:
-        scene.update()
-        node = server.scene.get_handle_by_name("/splats/gaussians")
-        centers = node.buffer[:, :3].copy().view(np.float32) * node.scale
-        return centers @ rotation_from_wxyz(node.wxyz).T + node.position
-
-    replace(run_folder, "transforms", results.views(T_world_camera=poses))
-    assert shown() == pytest.approx(2.5 * splats.means @ turn.T + [1, 2, 3], abs=1e-4)
-    # New ones are in that world.
-    replace(run_folder, "splats", splats)
-    assert shown() == pytest.approx(splats.means, abs=1e-4)
-
-
 def test_a_place_that_the_camera_has_left_can_be_chosen_until_it_is_gone(server, run_folder):
     cloud, earlier = results.points(), run_folder / "places" / "earlier-1"
     replace(earlier, "points", results.points(xyz=cloud.xyz + np.float32(5)))

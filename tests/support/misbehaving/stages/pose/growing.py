@@ -22,6 +22,8 @@ class Config(scripted.Config):
     """Numbers of keyframes after which all views get other indices, as those of another place."""
     accident: str = ""
     """What happens with every state of the place, except for the last."""
+    finishes: bool = True
+    """Whether there is a place when the stream has ended."""
 
 
 class Model(scripted.Model):
@@ -32,6 +34,8 @@ class Model(scripted.Model):
     def process(self, keyframes: Keyframes) -> tuple[Views, ...]:
         if len(keyframes.index) < self.config.least:
             raise PartNotMade("not yet")
+        if not (keyframes.growing or self.config.finishes):
+            raise PartNotMade("rejected")
         if keyframes.growing:
             if self.config.accident:
                 befall(self.config.accident)
