@@ -26,6 +26,11 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
+    def __init__(self, config: Config) -> None:
+        super().__init__(config)
+        self._growing = False
+        """Whether the last splats that were written are those of a growing place."""
+
     def process(self, splats: Splats, views: Views | None = None) -> None:
         """Write the scene, unless the camera has left its place while it was trained."""
         folder = self.context.folder
@@ -39,9 +44,16 @@ class Model(Stage[Config]):
         kept = writable(self, splats, FILE)
         with publish(self, FILE, "splats") as path:
             write_gaussian_ply(path, kept)
+        self._growing = views is not None and views.growing
         if outdated():
             # The files of the place are written by another thread.
             (folder / FILE).unlink(missing_ok=True)
+
+    def finish(self) -> None:
+        """Warn if the splats of the finished place have not replaced those."""
+        folder = self.context.folder
+        if self._growing and folder is not None and (folder / FILE).is_file():
+            self.warn(f"{FILE} is as it had grown while the camera ran, without the last training")
 
     def read(self, folder: Path) -> Splats:
         """Read `splats.ply` of a run folder; it does not contain the cameras."""

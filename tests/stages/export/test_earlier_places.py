@@ -133,6 +133,13 @@ def test_a_run_without_a_finished_place_says_what_its_files_are(tmp_path):
     assert not finished
 
 
+@pytest.mark.parametrize("growing", [(True,), (True, False)])
+def test_splats_that_lack_the_last_training_come_with_a_warning(tmp_path, growing):
+    states = [(views_of(KITCHEN, growing=one), splat_scenes.scene(count=50)) for one in growing]
+    warnings = results.export("splats", tmp_path, states).warnings
+    assert any("without the last training" in text for text in warnings) == growing[-1]
+
+
 def in_other_world(scale: float = 2.5) -> np.ndarray:
     """Return the poses of the kitchen after a similarity with `TURN` and `SHIFT`."""
     poses = results.poses(len(KITCHEN))
