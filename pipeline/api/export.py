@@ -138,7 +138,9 @@ def _arguments(
             ports(find(step, model)).makes
         ):
             raise PartNotMade(f"export.{choice.model} needs the {names}, and {name} found none")
+    advice = f"`reel3d run SOURCE --out {folder.path} --resume export.{choice.model}=on` makes it"
+    if folder.live:
+        advice = f"a camera cannot be resumed: give export.{choice.model}=on to `reel3d watch`"
     raise UsageError(
-        f"export.{choice.model} needs the {names}, which {folder.path} has not saved; "
-        f"`reel3d run SOURCE --out {folder.path} --resume export.{choice.model}=on` makes it"
+        f"export.{choice.model} needs the {names}, which {folder.path} has not saved; {advice}"
     )

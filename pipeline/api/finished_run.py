@@ -102,11 +102,19 @@ class Run:
     """Number of the place in `folder`; see `places`."""
     running: bool = field(default=False, repr=False)
     """Whether the run was still being written when it was opened: `manifest` is empty then."""
+    interrupted: bool = field(default=False, repr=False)
+    """Whether it is the run of a camera that was killed or aborted: `manifest` is empty as well."""
 
     def __repr__(self) -> str:
         parts = ", ".join(self.parts) or "nothing"
-        state = "running" if self.running else f"exit_code={self.exit_code}"
+        state = "running" if self.running else "interrupted"
+        state = f"exit_code={self.exit_code}" if self.finished else state
         return f"Run('{self.folder}', {state}, parts: {parts})"
+
+    @property
+    def finished(self) -> bool:
+        """Whether the run has a `manifest`: it is neither `running` nor `interrupted`."""
+        return not (self.running or self.interrupted)
 
     @property
     def exit_code(self) -> int:
@@ -215,7 +223,7 @@ class Run:
             index = self.frames["index"].to_numpy()
             rows = np.searchsorted(index, cameras.index)
             listed = index[np.minimum(rows, len(index) - 1)] == cameras.index
-            if self.running:
+            if not self.finished:
                 # The two files are renewed one after the other.
                 cameras, rows = _chosen(cameras, np.flatnonzero(listed)), rows[listed]
             elif not listed.all():
@@ -337,6 +345,10 @@ class Run:
                 f"{self.folder} was still being written when it was opened, so that its result is "
                 "not known; open it again at the end"
             )
+        if self.interrupted:
+            raise UsageError(
+                f"{self.folder} was interrupted; errors.jsonl has its losses until then"
+            )
         return self.manifest[name]
 
     def _file(self, name: str) -> Path:
@@ -358,6 +370,8 @@ class Run:
         lacks = f"{self.folder} holds no {part.what} (there is no {part.file})"
         if self.running:
             return UsageError(f"{lacks} yet: it is still being written")
+        if self.interrupted:
+            return PartNotMade(f"{lacks}: the run was interrupted")
         if part.file in [artifact["path"] for artifact in self.manifest["artifacts"]]:
             return UsageError(f"{lacks}: it was deleted; `reel3d run … --resume` makes it again")
         name = f"export/{part.export}"
@@ -418,19 +432,22 @@ def open(folder: str | Path, *, or_running: bool = False) -> Run:
         folder: Folder printed by `reel3d run`, such as `runs/holiday`, or a place in it, such as
             `runs/holiday/places/1`.
         or_running: Whether to also open a run that is still being written, such as that of a
-            camera. The `Run` gives what there is at the first access to each part.
+            camera, and one of a camera that was interrupted. The `Run` gives what there is at the
+            first access to each part.
 
     Raises:
-        UsageError: There is no such folder, or its run is incomplete: interrupted, or still running
-            and `or_running` is not set.
+        UsageError: There is no such folder, or its run is incomplete and `or_running` does not
+            cover it.
     """
     path = Path(folder)
     if path.parent.name == PLACES and path.name.isdecimal() and path.is_dir():
         run, number = open(path.parents[1], or_running=or_running), int(path.name)
         return replace(run, folder=path, place=number) if number else run
-    manifest = RunFolder.finished(path, or_running=or_running).manifest()
+    opened = RunFolder.finished(path, or_running=or_running)
+    interrupted, manifest = opened.interrupted, opened.manifest()
     assert manifest is not None or or_running, "a finished run has a manifest"
-    return Run(path, manifest or {}, running=manifest is None)
+    running = manifest is None and not interrupted
+    return Run(path, manifest or {}, running=running, interrupted=interrupted)
 
 
 def _chosen(cameras: PosedCameras, rows: npt.NDArray[np.int64]) -> PosedCameras:

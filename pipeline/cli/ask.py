@@ -76,8 +76,8 @@ def _ask(options: argparse.Namespace, console: Console) -> int:
     context = Context(threads=len(os.sched_getaffinity(0)), report=hear)
     model = find_chat(choice.model)(choice.options, context)
     run = open_run(options.folder, or_running=True)
-    if run.running:
-        hear(Warn(text=so_far([run])))
+    for note in so_far([run]):
+        hear(Warn(text=note))
     prompt, known = prompt_for(run, question, options.pictures)
     request = model.request(prompt)
     cost_usd = model.cost_usd(prompt)

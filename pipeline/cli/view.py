@@ -85,12 +85,15 @@ def _view(options: argparse.Namespace, console: Console) -> int:
             console.print(_advice(event.address), highlight=False, markup=False, soft_wrap=True)
 
     options.folder = Recording.newest(options.folder)
+    folder = RunFolder(options.folder)
+    if interrupted := folder.interrupted:
+        hear(Warn(text="the run was interrupted; this is its last state"))
     if options.web:
         return _serve(options, Context(report=hear))
     for name in ("compare", "host", "port", "no_token"):
         if getattr(options, name):
             raise UsageError(f"--{name.replace('_', '-')} is for the page of --web; add --web")
-    busy = RunFolder(options.folder).busy
+    busy = folder.busy
     if busy:
         if not any((options.folder / name).is_file() for name in ("points.ply", "splats.ply")):
             raise UsageError(f"{options.folder} has no place yet; --web shows it when there is one")
@@ -99,7 +102,7 @@ def _view(options: argparse.Namespace, console: Console) -> int:
     if options.turntable is not None:
         write_viewer_file("turntable", look, options.folder, options.turntable, console)
         return 0
-    if busy or _is_part(options.folder):
+    if busy or interrupted or _is_part(options.folder):
         config = options_of(VIEW, "open3d").model_validate(look)
         find_viewer("open3d")(config, Context(report=hear)).show(options.folder, options.screenshot)
         return 0

@@ -45,7 +45,7 @@ def find_runs(paths: Iterable[Path], *, or_running: bool = False) -> list[Path]:
 
     Args:
         paths: Run folders, and folders that hold some.
-        or_running: Whether runs that are still being written count too; interrupted ones never do.
+        or_running: Whether runs that are still being written count too, and interrupted cameras.
 
     Raises:
         UsageError: There is no such folder, or no run in it.
@@ -84,7 +84,7 @@ def _runs_below(path: Path, levels: int, or_running: bool) -> Iterator[Path]:
             if not _is_run(child):
                 if levels > 1:
                     yield from _runs_below(child, levels - 1, or_running)
-            elif (child / "manifest.json").is_file() or (or_running and RunFolder(child).busy):
+            elif (child / "manifest.json").is_file() or (or_running and RunFolder(child).readable):
                 yield child
 
 

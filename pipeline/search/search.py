@@ -75,22 +75,23 @@ def search(
 ) -> Answer:
     """Search run folders, each by the model that encoded it.
 
-    A run that is still being written is searched as far as it is, which a note says.
+    A run that is still being written, or that of a camera that was interrupted, is searched as far
+    as it is, which a note says.
 
     Raises:
-        UsageError: There is no run, it was interrupted, or a model cannot be loaded.
+        UsageError: There is no run, it must be resumed first, or a model cannot be loaded.
     """
     answer = Answer()
     folders = list(runs)
     if question.image is not None:
         folders = _encoded(folders, answer.notes)
-    running: list[Run] = []
+    unfinished: list[Run] = []
     with Encoders(answer.notes.append) as encoders:
         promising = _promising(folders, question, encoders)
         for folder in folders:
             run = open_run(folder, or_running=True)
-            if run.running:
-                running.append(run)
+            if not run.finished:
+                unfinished.append(run)
             answer.runs += 1
             answer.moments += _search_run(
                 run, folder in promising, question, filters, encoders, answer.notes
@@ -98,17 +99,23 @@ def search(
             answer.moments.sort(key=rank)
             del answer.moments[limit:]
         answer.moments = [_with_view(moment) for moment in answer.moments]
-    answer.notes = list(dict.fromkeys(answer.notes))
-    if running:
-        answer.notes.append(so_far(running))
+    answer.notes = [*dict.fromkeys(answer.notes), *so_far(unfinished)]
     return answer
 
 
-def so_far(running: Sequence[Run]) -> str:
-    """Return the note on runs that were still being written when they were opened."""
-    if len(running) == 1:
-        return f"{running[0].folder} is still being written: the answer covers what it has so far"
-    return f"{len(running)} runs are still being written: the answer covers what they have so far"
+def so_far(runs: Sequence[Run]) -> list[str]:
+    """Return the notes on those of some runs that were not finished when they were opened."""
+    notes: list[str] = []
+    if running := [run.folder for run in runs if run.running]:
+        one = len(running) == 1
+        named, has = (
+            (f"{running[0]} is", "it has") if one else (f"{len(running)} runs are", "they have")
+        )
+        notes.append(f"{named} still being written: the answer covers what {has} so far")
+    if ended := [run.folder for run in runs if run.interrupted]:
+        named = f"{ended[0]} was" if len(ended) == 1 else f"{len(ended)} runs were"
+        notes.append(f"{named} interrupted: the last seconds before may be missing from the answer")
+    return notes
 
 
 def _encoded(folders: Sequence[Path], notes: list[str]) -> list[Path]:

@@ -192,7 +192,7 @@ class RunInfo(BaseModel):
 
     name: str
     exit_code: int | None
-    """Null: it is still being written."""
+    """Null: it is still being written, or was a camera that was interrupted."""
     parts: list[str]
     losses: list[str]
     files: list[str]
@@ -415,13 +415,13 @@ def create_app(settings: Settings) -> FastAPI:
     @app.get("/api/runs", dependencies=guarded, responses=refused())
     def runs() -> list[str]:
         """Return the names of the runs, also of those that are still being written."""
-        return sorted(path.name for path in settings.folder.iterdir() if _is_run(path))
+        return sorted(path.name for path in settings.folder.iterdir() if RunFolder(path).readable)
 
     @app.get("/api/runs/{name}", dependencies=guarded, responses=refused(404))
     def one_run(name: str) -> RunInfo:
         """Return what a run holds."""
         run = open_run(_run(settings.folder, name), or_running=True)
-        if run.running:
+        if not run.finished:
             code, losses = None, list[str]()
             files = [path.name for path in run.folder.glob("[!.]*") if path.is_file()]
         else:
@@ -493,7 +493,7 @@ def create_app(settings: Settings) -> FastAPI:
         if wanted.runs:
             folders = [_run(settings.folder, name) for name in wanted.runs]
         else:
-            folders = [path for path in settings.folder.iterdir() if _is_run(path)]
+            folders = [path for path in settings.folder.iterdir() if RunFolder(path).readable]
         found = search(
             folders,
             Question(text=wanted.text),
@@ -546,14 +546,9 @@ def _run(folder: Path, name: str) -> Path:
     """Return the folder of a run."""
     path = folder / name
     plain = name == clean_name(name) and not name.startswith(".") and "\0" not in name
-    if not plain or path.parent != folder or not _is_run(path):
+    if not plain or path.parent != folder or not RunFolder(path).readable:
         raise HTTPException(404, "there is no such run")
     return path
-
-
-def _is_run(path: Path) -> bool:
-    """Return whether a folder holds a finished run, or one that is still being written."""
-    return (path / "manifest.json").is_file() or (path.is_dir() and RunFolder(path).busy)
 
 
 def _same_origin(request: Request) -> bool:

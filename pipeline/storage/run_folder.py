@@ -28,7 +28,7 @@ import unicodedata
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -188,7 +188,7 @@ class RunFolder:
 
         Args:
             path: The folder.
-            or_running: Whether a process may still be writing the run.
+            or_running: Whether a process may still be writing the run, or it is `interrupted`.
 
         Raises:
             UsageError: There is no folder, or no complete run in it.
@@ -203,7 +203,13 @@ class RunFolder:
                     f"{path} holds the parts of a camera run, a run folder each; give one of them, "
                     f"such as {path}/latest"
                 )
-            if not folder.busy:
+            if folder.interrupted:
+                if not or_running:
+                    raise UsageError(
+                        f"{path} holds a camera run that was interrupted and cannot be finished; "
+                        "`reel3d view`, `render`, `search` and `ask` read its last state"
+                    )
+            elif not folder.busy:
                 # It may have been completed since.
                 if folder.manifest() is None:
                     raise UsageError(
@@ -215,6 +221,22 @@ class RunFolder:
                 )
         folder._load()
         return folder
+
+    @property
+    def live(self) -> bool:
+        """Whether its source is a camera, whose run cannot be resumed."""
+        probe = self.facts().get("probe")
+        return isinstance(probe, dict) and cast("dict[str, Any]", probe).get("kind") == "camera"
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether it holds the run of a camera that ended without being finished."""
+        return not self.busy and not (self.path / "manifest.json").is_file() and self.live
+
+    @property
+    def readable(self) -> bool:
+        """Whether it holds a run that `finished` opens with `or_running`."""
+        return self.busy or (self.path / "manifest.json").is_file() or self.live
 
     @property
     def busy(self) -> bool:

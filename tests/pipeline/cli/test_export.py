@@ -1,6 +1,7 @@
 """`reel3d export`: a finished run gets further formats, without its source."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 import pipeline
 from pipeline.cli.main import main
 from pipeline.errors import UsageError
+from pipeline.storage import RunFolder
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +57,15 @@ def test_what_cannot_be_exported_is_said_in_one_line(
     assert len(lines) == 1
     with pytest.raises(UsageError, match=said):
         raise UsageError(lines[0])
+
+
+def test_a_camera_is_not_advised_to_resume(
+    run: pipeline.Run, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder = shutil.copytree(run.folder, tmp_path / "camera")
+    RunFolder(folder).write_facts({"probe": {"kind": "camera"}})
+    assert main(["export", str(folder), "--to", "flo"]) == 2
+    assert "give export.flo=on to `reel3d watch`" in capsys.readouterr().err
 
 
 def test_only_finished_runs_are_exported(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ import pytest
 
 from pipeline.cli.live_view import live_view
 from pipeline.cli.main import main
+from pipeline.storage import RunFolder
 from tests.support import results
 from tests.support.paths import ROOT
 
@@ -69,6 +70,14 @@ def test_a_run_that_is_not_finished_shows_its_present_state(
         assert (tmp_path / "turn.mp4").stat().st_size > 10_000
     assert "the run is not finished; this is its present state" in said
     assert "no display to open a window on: add --screenshot FILE.png" in said
+
+    # Its process has died.
+    for kind, text in ("video", "--resume` finishes it"), ("camera", "no display to open a window"):
+        RunFolder(run).write_facts({"probe": {"kind": kind}})
+        assert main(["view", str(run)]) == 2
+        said = capsys.readouterr().err
+        assert text in said
+        assert ("the run was interrupted" in said) == (kind == "camera")
 
 
 @pytest.mark.slow

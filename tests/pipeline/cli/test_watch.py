@@ -19,7 +19,9 @@ import psutil
 import pyarrow.parquet as pq
 import pytest
 
+import pipeline
 from pipeline.cli.main import main
+from pipeline.errors import PartNotMade, UsageError
 from pipeline.storage import RunFolder
 from tests.conftest import ROOT
 from tests.support.paths import MISBEHAVING
@@ -269,7 +271,9 @@ def test_a_run_needs_no_standard_streams(film: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_second_signal_aborts(film: Path, tmp_path: Path) -> None:
+def test_the_second_signal_aborts_and_the_folder_stays_readable(
+    film: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     out = tmp_path / "out"
     with (
         Loopback(film, loop=True) as server,
@@ -283,6 +287,19 @@ def test_the_second_signal_aborts(film: Path, tmp_path: Path) -> None:
         _, stderr = process.communicate(timeout=100)
     assert process.returncode == 130, stderr
     assert not (out / "manifest.json").exists()
+
+    run = pipeline.open(out, or_running=True)
+    assert (run.interrupted, run.running, run.finished) == (True, False, False)
+    assert "interrupted" in repr(run)
+    assert run.events.num_rows
+    with pytest.raises(UsageError, match="was interrupted"):
+        _ = run.exit_code
+    with pytest.raises(PartNotMade, match="the run was interrupted"):
+        _ = run.objects
+    main(["search", str(tmp_path), "moving"])
+    assert f"{out} was interrupted" in capfd.readouterr().err
+    assert main(["export", str(out), "--to", "spz"]) == 2
+    assert "interrupted and cannot be finished" in capfd.readouterr().err
 
 
 @pytest.mark.slow

@@ -254,6 +254,9 @@ def test_a_run_that_is_still_written_is_listed_and_searched(served: Served) -> N
     assert served.client.get(found["moments"][0]["picture"]).status_code == 200
     held.close()
     assert served.client.get("/api/runs/camera").status_code == 404
+    # Unlike that of a file, the run of a camera will not be resumed.
+    held.write_facts({"probe": {"kind": "camera"}})
+    assert served.client.get("/api/runs/camera").json() == about
     shutil.rmtree(folder)
 
 
