@@ -19,7 +19,7 @@ from pipeline.api.arrays import CameraArrays, SplatArrays
 from pipeline.api.export import export
 from pipeline.config import exporters
 from pipeline.contract import Context, DepthMaps, Event, Objects, Splats, Views, Warn
-from pipeline.contract.places import PLACES
+from pipeline.contract.places import PLACES, run_of_place
 from pipeline.contract.read_back import PosedCameras, read_back
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
@@ -440,8 +440,8 @@ def open(folder: str | Path, *, or_running: bool = False) -> Run:
             cover it.
     """
     path = Path(folder)
-    if path.parent.name == PLACES and path.name.isdecimal() and path.is_dir():
-        run, number = open(path.parents[1], or_running=or_running), int(path.name)
+    if (root := run_of_place(path)) != path and path.is_dir():
+        run, number = open(root, or_running=or_running), int(path.name)
         return replace(run, folder=path, place=number) if number else run
     opened = RunFolder.finished(path, or_running=or_running)
     interrupted, manifest = opened.interrupted, opened.manifest()

@@ -16,7 +16,7 @@ from pipeline.api import open as open_run
 from pipeline.cli.argument_types import whole
 from pipeline.cli.viewer_file import write_viewer_file
 from pipeline.contract import Context, Event, Serving, Warn
-from pipeline.contract.places import EARLIER, JOINED
+from pipeline.contract.places import EARLIER, JOINED, run_of_place
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
@@ -85,7 +85,7 @@ def _view(options: argparse.Namespace, console: Console) -> int:
             console.print(_advice(event.address), highlight=False, markup=False, soft_wrap=True)
 
     options.folder = Recording.newest(options.folder)
-    folder = RunFolder(options.folder)
+    folder = RunFolder(run_of_place(options.folder))
     if interrupted := folder.interrupted:
         hear(Warn(text="the run was interrupted; this is its last state"))
     if options.web:

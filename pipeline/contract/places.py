@@ -28,6 +28,7 @@ __all__ = [
     "earlier_places",
     "folder_of_place",
     "keeps_beginning",
+    "run_of_place",
 ]
 
 PLACE_LEVEL = (Views, DepthMaps, Points, Splats)
@@ -86,6 +87,12 @@ def by_type(messages: Iterable[Message | Places]) -> dict[type, Any]:
 def folder_of_place(number: int) -> str:
     """Return the folder of a place relative to the run folder, `.` for place 0."""
     return f"{PLACES}/{number}" if number else "."
+
+
+def run_of_place(folder: Path) -> Path:
+    """Return the run folder that holds a numbered place; any other folder is returned as it is."""
+    numbered = folder.parent.name == PLACES and folder.name.isdecimal()
+    return folder.parents[1] if numbered else folder
 
 
 def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: int = 0) -> bool:

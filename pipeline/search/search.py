@@ -114,7 +114,7 @@ def so_far(runs: Sequence[Run]) -> list[str]:
         notes.append(f"{named} still being written: the answer covers what {has} so far")
     if ended := [run.folder for run in runs if run.interrupted]:
         named = f"{ended[0]} was" if len(ended) == 1 else f"{len(ended)} runs were"
-        notes.append(f"{named} interrupted: the last seconds before may be missing from the answer")
+        notes.append(f"{named} interrupted: its last moments may be missing from the answer")
     return notes
 
 

@@ -28,13 +28,13 @@ import unicodedata
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 
 from pipeline.atomic import creating, replacing, write_text
 from pipeline.contract import Message, Places, messages
-from pipeline.contract.wall_clock import FACTS
+from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
 from pipeline.telemetry import Meter, meter_from_dict
 
@@ -223,20 +223,14 @@ class RunFolder:
         return folder
 
     @property
-    def live(self) -> bool:
-        """Whether its source is a camera, whose run cannot be resumed."""
-        probe = self.facts().get("probe")
-        return isinstance(probe, dict) and cast("dict[str, Any]", probe).get("kind") == "camera"
-
-    @property
     def interrupted(self) -> bool:
         """Whether it holds the run of a camera that ended without being finished."""
-        return not self.busy and not (self.path / "manifest.json").is_file() and self.live
+        return not self.busy and not (self.path / "manifest.json").is_file() and is_live(self.path)
 
     @property
     def readable(self) -> bool:
         """Whether it holds a run that `finished` opens with `or_running`."""
-        return self.busy or (self.path / "manifest.json").is_file() or self.live
+        return self.busy or (self.path / "manifest.json").is_file() or is_live(self.path)
 
     @property
     def busy(self) -> bool:

@@ -20,7 +20,14 @@ from pydantic import Field
 
 from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing, replacing_folder
 from pipeline.contract import Artifact, Context, Options, Points, Stage, Views
-from pipeline.contract.places import EARLIER, JOINED, PLACES, earlier_places, keeps_beginning
+from pipeline.contract.places import (
+    EARLIER,
+    JOINED,
+    PLACES,
+    earlier_places,
+    keeps_beginning,
+    run_of_place,
+)
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.gaussian_ply_writer import write_gaussian_ply
 from stages._gaussians.turned_splats import moved_splats
@@ -74,8 +81,7 @@ class Model(Stage[Config]):
         folder = self.context.folder
         assert folder is not None, "exporters are opened with a run folder"
         # Further places of the finished run are written to `places/1` and so on.
-        further = not views.growing and folder.parent.name == PLACES and folder.name.isdecimal()
-        root = folder.parents[1] if further else folder
+        root = folder if views.growing else run_of_place(folder)
         index, here = set(views.index.tolist()), keyframes_in(folder)
         earlier = {other: keyframes_in(other) for other in earlier_places(root)}
         continued = partial(keeps_beginning, now=index, dropped_before=views.dropped_before)

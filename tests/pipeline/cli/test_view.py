@@ -78,6 +78,9 @@ def test_a_run_that_is_not_finished_shows_its_present_state(
         said = capsys.readouterr().err
         assert text in said
         assert ("the run was interrupted" in said) == (kind == "camera")
+    results.export("points", run / "places" / "1", [(results.points(),)])
+    assert main(["view", str(run / "places" / "1")]) == 2
+    assert "no display to open a window" in capsys.readouterr().err
 
 
 @pytest.mark.slow
