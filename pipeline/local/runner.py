@@ -423,8 +423,9 @@ class _StageRunner:
         )
         if self._growing and (time.monotonic() < self._again_at or self._runner.overdue()):
             return
-        if self._growing and self._runner.finished and not self._planned.link.ports.makes:
-            # Its splats are in another world than the files that are about to be written.
+        exports_splats = self._planned.link.part == 2 and not self._planned.link.ports.makes
+        if self._growing and self._runner.finished and exports_splats:
+            # They are in another world than the files that are about to be written.
             return
         if is_finished(item):
             self._runner.finished = True

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+import pipeline
 from pipeline.config import load
 from pipeline.contract import Actions, Keyframes, Places, Source, Splats, Views
 from pipeline.lifecycle import run
@@ -31,6 +32,11 @@ def splat_stage(film: Path, folder: Path, *options: str) -> dict[str, Any]:
     stages = json.loads((folder / "out" / "manifest.json").read_text())["stages"]
     (splat,) = (stage for stage in stages if stage["step"] == "splat")
     return splat
+
+
+def items_of(folder: Path, step: str, model: str) -> int:
+    """Return the number of calls of a stage in that run."""
+    return int(pipeline.open(folder / "out").metrics[f"{step}/{model}"]["items"])
 
 
 @pytest.mark.slow
@@ -69,8 +75,7 @@ def test_splats_of_a_growing_place_are_written_unless_there_is_a_finished_one(
     words = ("splat.model=starved", "splat.wait_s=8", f"splat.calls={calls}", "export.splats=on")
     splat_stage(short_film, tmp_path, *words, f"pose.finishes={finishes}")
     assert calls.read_text()
-    stages = json.loads((tmp_path / "out" / "manifest.json").read_text())["stages"]
-    (written,) = (stage["items"] for stage in stages if stage["model"] == "splats")
+    written = items_of(tmp_path, "export", "splats")
     assert written == 1 if finishes else written >= 1
 
 
@@ -152,6 +157,16 @@ def test_the_last_state_of_a_place_reaches_slow_depth(short_film: Path, tmp_path
     views = [int(line.split()[0]) for line in calls.read_text().splitlines()]
     assert 3 in views
     assert len(views) < max(views), "others are replaced"
+
+
+@pytest.mark.slow
+def test_a_surface_that_the_finished_poses_overtake_is_still_written(
+    short_film: Path, tmp_path: Path
+) -> None:
+    """It may be the last state of a place that the camera has left."""
+    splats = ("splat.model=scripted", f"splat.calls={tmp_path / 'splats.txt'}", "splat.passes=1")
+    splat_stage(short_film, tmp_path, "fuse.sleep_s=1.5", "export.points=on", *splats)
+    assert items_of(tmp_path, "export", "points") == items_of(tmp_path, "fuse", "scripted") > 2
 
 
 def test_events_do_not_end_the_training_on_a_state() -> None:

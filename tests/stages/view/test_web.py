@@ -15,6 +15,7 @@ from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
 from stages._formats.gaussian_ply_reader import read_splats
+from stages._gaussians.turned_splats import moved_splats
 from stages._geometry.transforms import rotation_from_wxyz
 from tests.support import results, splat_scenes
 
@@ -308,6 +309,8 @@ def test_places_times_and_another_run_can_be_chosen(server, run_folder, tmp_path
     moved = results.points(xyz=(2.5 * cloud.xyz @ turn.T + [1, 2, 3]).astype(np.float32))
     for model in ("points", "trajectory", "transforms"):
         results.export(model, other, [(results.views(T_world_camera=poses), moved)])
+    splats = splat_scenes.scene(count=50)
+    replace(other, "splats", moved_splats(splats, 2.5, turn, np.array([1, 2, 3])))
     second.mkdir(parents=True)
     results.export("points", second, [(results.points(xyz=cloud.xyz + np.float32(5)),)])
     results.export("events", run_folder, [(results.actions((0.0, 0.3, "pan-left", "camera")),)])
@@ -316,6 +319,9 @@ def test_places_times_and_another_run_can_be_chosen(server, run_folder, tmp_path
     page.update()
     there = server.scene.get_handle_by_name("/compared/cloud/points").points
     np.testing.assert_allclose(there, cloud.xyz, atol=1e-4)
+    node = server.scene.get_handle_by_name("/compared/splats/gaussians")
+    centers = node.buffer[:, :3].copy().view(np.float32) * node.scale
+    np.testing.assert_allclose(centers, splats.means, atol=1e-4)
     moment = page.panel.moment(float(views.pts_ns[2] / 1e9))
     assert moment.camera == 2
     assert [label for _, _, label in moment.events] == ["pan-left"]

@@ -1,5 +1,7 @@
 """A cloud out of the sparse points and the depth."""
 
+import time
+
 import numpy as np
 
 from pipeline.contract import DepthMaps, Options, Points, Stage, Views
@@ -7,10 +9,12 @@ from pipeline.contract import DepthMaps, Options, Points, Stage, Views
 
 class Config(Options):
     scale: float = 1.0
+    sleep_s: float = 0.0
 
 
 class Model(Stage[Config]):
     def process(self, views: Views, depth: DepthMaps) -> Points:
+        time.sleep(self.config.sleep_s)
         xyz = views.points * np.float32(self.config.scale) + depth.depth.mean(dtype=np.float32)
         return Points(
             xyz=xyz,
