@@ -106,15 +106,16 @@ def search(
 def so_far(runs: Sequence[Run]) -> list[str]:
     """Return the notes on those of some runs that were not finished when they were opened."""
     notes: list[str] = []
-    if running := [run.folder for run in runs if run.running]:
-        one = len(running) == 1
-        named, has = (
-            (f"{running[0]} is", "it has") if one else (f"{len(running)} runs are", "they have")
+    running = [run.folder for run in runs if run.running]
+    if len(running) == 1:
+        notes.append(f"{running[0]} is still being written: the answer covers what it has so far")
+    elif running:
+        notes.append(
+            f"{len(running)} runs are still being written: the answer covers what they have so far"
         )
-        notes.append(f"{named} still being written: the answer covers what {has} so far")
     if ended := [run.folder for run in runs if run.interrupted]:
         named = f"{ended[0]} was" if len(ended) == 1 else f"{len(ended)} runs were"
-        notes.append(f"{named} interrupted: its last moments may be missing from the answer")
+        notes.append(f"{named} interrupted: the last moments may be missing from the answer")
     return notes
 
 
