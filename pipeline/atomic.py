@@ -18,6 +18,7 @@ from pipeline.errors import DiskFull, OutputError
 __all__ = [
     "creating",
     "disk_errors",
+    "flush_to_disk",
     "link_or_copy",
     "remove_folder",
     "replacing",
@@ -92,8 +93,7 @@ def replacing(path: Path, *, flush: bool = True) -> Generator[Path]:
         with disk_errors(path):
             yield temporary
             if flush:
-                with temporary.open("rb") as file:
-                    os.fsync(file.fileno())
+                flush_to_disk(temporary)
             temporary.chmod(mode)
             temporary.replace(path)
     finally:
@@ -104,7 +104,8 @@ def replacing(path: Path, *, flush: bool = True) -> Generator[Path]:
 def replacing_folder(path: Path) -> Generator[Path]:
     """Yield an empty temporary folder that becomes `path` on a clean exit.
 
-    It replaces an existing one whole, so that `path` never lacks.
+    It replaces an existing one whole, so that `path` never lacks. Its files are written to the disk
+    first: a power failure would otherwise leave them empty under their final names.
     """
     with disk_errors(path):
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -113,9 +114,25 @@ def replacing_folder(path: Path) -> Generator[Path]:
     try:
         with disk_errors(path):
             yield temporary
+            for folder, _, names in os.walk(temporary, topdown=False):
+                for name in (*names, os.curdir):
+                    flush_to_disk(os.path.join(folder, name))
             _replace_folder(temporary, path)
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
+
+
+def flush_to_disk(path: Path | str) -> None:
+    """Wait until the content of a file, or the names in a folder, are on the disk."""
+    handle = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(handle)
+    except OSError as error:
+        # Some network file systems cannot do that for folders.
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):
+            raise
+    finally:
+        os.close(handle)
 
 
 def _replace_folder(fresh: Path, path: Path) -> None:

@@ -5,7 +5,8 @@
     Reel3dError
     ├── UsageError     exit 2   the command, an option or a preset is wrong
     │   └── OutputError         the output folder or its disk cannot take the result
-    │       └── DiskFull        there is no space left on it
+    │       ├── DiskFull        there is no space left on it
+    │       └── NotResumable    it holds a camera's recording, which resuming would replace
     ├── SourceError    exit 3   the video, folder or camera cannot be used
     │   └── StoppedEarly  130   a camera was stopped before there was anything to process
         ├── PartNotMade    exit 4   one part cannot be made from this source; the rest continues
@@ -28,6 +29,7 @@ __all__ = [
     "NAMED",
     "SYSTEM_PACKAGES",
     "DiskFull",
+    "NotResumable",
     "OutputError",
     "PartNotMade",
     "Reel3dError",
@@ -65,6 +67,10 @@ class DiskFull(OutputError):
         return DiskFull(f"{str(self).partition('; ')[0]}; {advice}")
 
 
+class NotResumable(OutputError):
+    """Resuming the run of a camera would replace results that cannot be made again."""
+
+
 class SourceError(Reel3dError):
     """The source is missing, damaged, too large, or contains no video."""
 
@@ -95,7 +101,7 @@ class WorkerDied(Reel3dError):
 NAMED: dict[str, type[Reel3dError]] = {
     error.__name__: error
     for error in (
-        *(Reel3dError, UsageError, OutputError, DiskFull),
+        *(Reel3dError, UsageError, OutputError, DiskFull, NotResumable),
         *(SourceError, StoppedEarly, PartNotMade, WorkerDied),
     )
 }

@@ -200,7 +200,7 @@ def finalize(
         if report.losses:
             manifest["exit_code"] = 4
         listener.on_stage_end(link.name, state, report)
-    prepared.folder.write_json("manifest.json", manifest)
+    prepared.folder.complete(manifest)
     return RunResult(prepared.folder.path, manifest["exit_code"], manifest)
 
 

@@ -12,7 +12,6 @@ from pipeline.chain import NAMES, STREAM_LEVEL, Choice
 from pipeline.contract import Artifact, Context, Event, Loss, Message, Places
 from pipeline.contract.places import context_of_place
 from pipeline.contract.stage import Ports, find, ports
-from pipeline.contract.wall_clock import is_live
 from pipeline.errors import PartNotMade, UsageError
 from pipeline.storage import RunFolder
 from pipeline.worker import process_once, process_places
@@ -139,9 +138,7 @@ def _arguments(
             ports(find(step, model)).makes
         ):
             raise PartNotMade(f"export.{choice.model} needs the {names}, and {name} found none")
-    advice = f"`reel3d run SOURCE --out {folder.path} --resume export.{choice.model}=on` makes it"
-    if is_live(folder.path):
-        advice = f"a camera cannot be resumed: give export.{choice.model}=on to `reel3d watch`"
+    advice = folder.advice(f"export.{choice.model}=on")
     raise UsageError(
         f"export.{choice.model} needs the {names}, which {folder.path} has not saved; {advice}"
     )

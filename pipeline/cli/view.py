@@ -87,7 +87,8 @@ def _view(options: argparse.Namespace, console: Console) -> int:
     options.folder = Recording.newest(options.folder)
     folder = RunFolder(run_of_place(options.folder))
     if interrupted := folder.interrupted:
-        hear(Warn(text="the run was interrupted; this is its last state"))
+        advice = folder.advice_on_keyframes()
+        hear(Warn(text=f"the run was interrupted; this is its last state{advice}"))
     if options.web:
         return _serve(options, Context(report=hear))
     for name in ("compare", "host", "port", "no_token"):

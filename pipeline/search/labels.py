@@ -48,8 +48,8 @@ def label(folder: Path, labels: Sequence[str], hear: Callable[[str], None]) -> A
     model = encoder_of(folder)
     if model is None or not model[1]:
         raise UsageError(
-            f"{folder} has no features that any label could be compared with; "
-            "`reel3d run SOURCE --out RUN --resume embed.model=dual_encoder` makes them"
+            f"{folder} has no encoding that any label could be compared with; "
+            + run.advice("embed.model=dual_encoder")
         )
     found = _actions(_scores(folder, model, wanted, hear))
     others = _others(run)

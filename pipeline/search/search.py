@@ -32,10 +32,6 @@ MOST_LOCATED = 300
 """Largest number of matches of a run whose position is looked up, and of faint ones."""
 FAINT = 0.15
 """Share of the threshold from which a match counts where something has been found before."""
-FETCH = (
-    "to search for anything that can be said, encode the video with a learned model: "
-    "`reel3d run SOURCE --out RUN --resume embed.model=dual_encoder`"
-)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -132,12 +128,18 @@ def _encoded(folders: Sequence[Path], notes: list[str]) -> list[Path]:
         why = (
             f"no frame of {first} has been encoded yet; search again in some seconds"
             if _awaits_features(open_run(first, or_running=True))
-            else f"{first} was not encoded, so that no image can be searched for; {FETCH}"
+            else f"{first} was not encoded, so that no image can be searched for; {_advice(first)}"
         )
         if not found:
             raise UsageError(why)
         notes.append(f"{len(left_out)} of {len(folders)} runs were left out: {why}")
     return found
+
+
+def _advice(folder: Path) -> str:
+    """Return how to encode the video of a run with a learned model."""
+    how = RunFolder(folder).advice("embed.model=dual_encoder")
+    return f"any other search needs a learned encoding; {how}"
 
 
 def _awaits_features(run: Run) -> bool:
@@ -211,7 +213,7 @@ def _search_run(
         elif missing:
             notes.append(
                 f"not searched for: {', '.join(missing)}. Without a learned model, only colors, "
-                "shapes and the labels of events are known; " + FETCH
+                "shapes and the labels of events are known; " + _advice(run.folder)
             )
         found = _together(by_sight, happened) if sighted and known else by_sight
         if not sighted:

@@ -12,11 +12,13 @@ import os
 import signal
 import sys
 import threading
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pipeline.api import run
-from pipeline.errors import Reel3dError
+from pipeline.errors import NotResumable, Reel3dError
+from pipeline.storage import free_folder
 from pipeline.telemetry import Meter
 
 __all__ = ["main"]
@@ -64,21 +66,27 @@ def main(wanted: dict[str, Any]) -> int:
     """Run the job; return the exit code."""
     threading.Thread(target=_end_with_server, name="server", daemon=True).start()
     out = Path(wanted["out"])
+    job = partial(
+        run,
+        wanted["source"],
+        preset=wanted["preset"],
+        out=out,
+        runner="local" if wanted["address"] is None else "cluster",
+        address=wanted["address"],
+        listener=_Printed(),
+        **wanted["options"],
+    )
     try:
-        done = run(
-            wanted["source"],
-            preset=wanted["preset"],
-            out=out,
-            resume=any(out.iterdir()) if out.exists() else False,
-            runner="local" if wanted["address"] is None else "cluster",
-            address=wanted["address"],
-            listener=_Printed(),
-            **wanted["options"],
-        )
+        try:
+            return job(resume=out.exists() and any(out.iterdir())).exit_code
+        except NotResumable:
+            kept = out.rename(free_folder(out.parent, f"{out.name}-interrupted"))
+            text = f"what the camera showed before the restart is kept as the run {kept.name}"
+            _tell(event="warning", stage="decode/camera", text=text)
+            return job().exit_code
     except Reel3dError as error:
         _tell(event="error", text=str(error))
         return error.exit_code
-    return done.exit_code
 
 
 if __name__ == "__main__":

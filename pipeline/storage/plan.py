@@ -15,12 +15,16 @@ from typing import Any, Literal
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes
 from pipeline.contract.places import DROPPED
+from pipeline.contract.wall_clock import is_live
+from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
 from pipeline.storage.run_folder import Entry, RunFolder
 from pipeline.telemetry import Meter
 from pipeline.weights import identity_of
 
 __all__ = ["PlannedStage", "plan"]
+
+Action = Literal["run", "replay", "skip"]
 
 GROWING_VERSION = 2
 """Like `Stage.version`, for all that is made from the keyframes of a place that grows."""
@@ -32,7 +36,7 @@ class PlannedStage:
 
     link: Link
     key: str
-    action: Literal["run", "replay", "skip"] = "run"
+    action: Action = "run"
     """`run`: process the stream. `replay`: pass on messages that an earlier run saved. `skip`: do
     nothing."""
     entry: Entry | None = None
@@ -81,6 +85,10 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
     """Plan every stage except the report; remove results with an outdated key.
 
     The weights of a stage must be on this machine, since its key depends on them.
+
+    Raises:
+        NotResumable: The folder holds the run of a camera, and work is needed that its saved
+            messages do not suffice for. Nothing has been removed.
     """
     planned_stages: list[PlannedStage] = []
     by_name: dict[str, PlannedStage] = {}
@@ -102,6 +110,8 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         key = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
         planned_stages.append(PlannedStage(link, key, feeders=feeders, grows=grows))
         by_name[link.name] = planned_stages[-1]
+    if is_live(folder.path):
+        _protect_recording(planned_stages, folder)
     for name in set(folder.entries) - by_name.keys():
         current = current_name(name)
         if current == name:
@@ -118,16 +128,49 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         if planned.entry is None:
             planned.outdated |= planned.name in folder.entries
             folder.forget(planned.name)
-        wanted = bool(needed & set(planned.link.ports.makes))
-        if planned.entry is not None and not wanted:
-            planned.action = "skip"
-        elif planned.entry is not None and (planned.link.keeps or planned.entry.state != "made"):
-            planned.action = "replay"
-        else:
-            needed |= set(planned.link.ports.reads)
+        planned.action = _action(planned.link, planned.entry, needed)
         if planned.entry is not None and planned.action != "run":
             planned.meter, planned.state = planned.entry.meter, planned.entry.state
     return planned_stages
+
+
+def _action(link: Link, entry: Entry | None, needed: set[type]) -> Action:
+    """Return what a stage must do for the messages `needed` after it; add those that it needs."""
+    if entry is not None and not needed & set(link.ports.makes):
+        return "skip"
+    if entry is not None and (link.keeps or entry.state != "made"):
+        return "replay"
+    needed |= set(link.ports.reads)
+    return "run"
+
+
+def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
+    """Refuse work that needs a camera again, or removes places that it has left.
+
+    The camera would show something else now, which would replace the recording or be mixed with it.
+    """
+    done = {planned.name: folder.done(planned.name, planned.key) for planned in planned_stages}
+    needed: set[type] = set()
+    runs = [p for p in reversed(planned_stages) if _action(p.link, done[p.name], needed) == "run"]
+    archives = [folder.entries.get(p.name) for p in runs if p.link.stage.archives]
+    if runs and runs[-1] is planned_stages[0]:
+        first = min((p for p in reversed(runs) if not done[p.name]), key=lambda p: p.link.part)
+        changed = first.name in folder.entries and folder.entries[first.name].key != first.key
+        lack = "differs from its config.yaml" if changed else "is missing"
+        why = f"its frames cannot be read again for {first.name}, which {lack}"
+    elif any(_has_dropped(folder) or (entry and entry.artifacts) for entry in archives):
+        why = "these options would remove the places that the camera has left"
+    else:
+        return
+    raise NotResumable(
+        f"{folder.path} holds the run of a camera, and {why}; choose another folder with --out"
+        + folder.advice_on_keyframes()
+    )
+
+
+def _has_dropped(folder: RunFolder) -> bool:
+    """Return whether the saved keyframes are only the last stretch of a long way."""
+    return any(entry.meter.metrics.get(DROPPED) for entry in folder.entries.values())
 
 
 def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
@@ -135,7 +178,7 @@ def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) 
 
     Saved messages hold only the last stretch.
     """
-    if not any(entry.meter.metrics.get(DROPPED) for entry in folder.entries.values()):
+    if not _has_dropped(folder):
         return
     if all(folder.done(p.name, p.key) for p in planned_stages if p.link.stage.archives):
         return

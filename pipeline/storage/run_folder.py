@@ -32,7 +32,7 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.atomic import creating, replacing, write_text
+from pipeline.atomic import creating, disk_errors, flush_to_disk, replacing, write_text
 from pipeline.contract import Message, Places, messages
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
@@ -206,8 +206,8 @@ class RunFolder:
             if folder.interrupted:
                 if not or_running:
                     raise UsageError(
-                        f"{path} holds a camera run that was interrupted and cannot be finished; "
-                        "`reel3d view`, `render`, `search` and `ask` read its last state"
+                        f"{path} holds a camera run that was interrupted; `reel3d view`, `render`, "
+                        f"`search` and `ask` read its last state{folder.advice_on_keyframes()}"
                     )
             elif not folder.busy:
                 # It may have been completed since.
@@ -243,6 +243,19 @@ class RunFolder:
         except OSError:
             return False
         return False
+
+    def advice(self, option: str) -> str:
+        """Return how to get a result that needs the source again, with an option that makes it."""
+        if is_live(self.path):
+            return f"a camera cannot be read again: give {option} to `reel3d watch`"
+        return f"`reel3d run SOURCE --out {self.path} --resume {option}` makes it"
+
+    def advice_on_keyframes(self) -> str:
+        """Return how to reconstruct the place without the source, after `; `; empty without one."""
+        if not (self.path / "transforms.json").is_file():
+            return ""
+        command = f"reel3d run {self.path / 'images'} pose.model=given"
+        return f"; `{command}` reconstructs its place again, in a new run"
 
     def record(self, name: str, entry: Entry) -> None:
         """Record that a stage has ended."""
@@ -285,6 +298,12 @@ class RunFolder:
         """Mark the run as incomplete and write its configuration."""
         (self.path / "manifest.json").unlink(missing_ok=True)
         write_text(self.path / "config.yaml", config_yaml)
+
+    def complete(self, manifest: dict[str, Any]) -> None:
+        """Write the manifest; on return, the run is complete even after a power failure."""
+        self.write_json("manifest.json", manifest)
+        with disk_errors(self.path):
+            flush_to_disk(self.path)
 
     def manifest(self) -> dict[str, Any] | None:
         """Return the manifest of a complete run, or None."""
@@ -341,7 +360,7 @@ class RunFolder:
             *(one for one in manifest["artifacts"] if one["path"] not in written),
             *(self.describe(path, kind) for path, kind in written.items()),
         ]
-        self.write_json("manifest.json", manifest)
+        self.complete(manifest)
 
     def kept(self, file: str) -> Message | Places:
         """Read a saved message."""

@@ -68,7 +68,7 @@ class ImageWriter:
         for name, image in zip(names, views.images, strict=True):
             checksum = zlib.crc32(image[::EVERY, ::EVERY].tobytes())
             if self._written.get(name) != checksum:
-                with replacing(folder / name, flush=False) as path:
+                with replacing(folder / name) as path:
                     path.write_bytes(self._encode(image))
                 self._written[name] = checksum
         self._remove_except(self._needed | set(names))

@@ -299,7 +299,7 @@ def test_the_second_signal_aborts_and_the_folder_stays_readable(
     main(["search", str(tmp_path), "moving"])
     assert f"{out} was interrupted" in capfd.readouterr().err
     assert main(["export", str(out), "--to", "spz"]) == 2
-    assert "interrupted and cannot be finished" in capfd.readouterr().err
+    assert "was interrupted; `reel3d view`" in capfd.readouterr().err
 
 
 @pytest.mark.slow

@@ -24,6 +24,7 @@ from pipeline.cli.main import main
 from pipeline.storage import RunFolder
 from tests.support import results
 from tests.support.paths import ROOT
+from tests.support.rtsp_server import Loopback
 
 TOKEN = "a-token-for-the-tests"
 
@@ -282,6 +283,28 @@ def test_killed_and_started_again_it_goes_on(tmp_path: Path, short_film: Path) -
         assert [server.job(id, "done")["name"] for id in (first, second)] == ["a", "a-2"]
     finally:
         server.stop()
+
+
+@pytest.mark.slow
+def test_a_camera_goes_on_after_a_restart_and_its_recording_is_kept(
+    tmp_path: Path, short_film: Path
+) -> None:
+    with Loopback(short_film) as camera:
+        run = tmp_path / "yard"
+        options = {"decode": {"for_s": 2}}
+        wanted = {"source": camera.url(), "preset": "understand"}
+        old = RunFolder.create(run, resume=False)
+        old.write_facts({"probe": {"kind": "camera"}})
+        old.close()
+        (run / "events.jsonl").write_text("recorded")
+        wanted |= {"out": str(run), "options": options, "address": None}
+        words = [sys.executable, "-m", "pipeline.server.job_process", json.dumps(wanted)]
+        pipe = subprocess.PIPE
+        with subprocess.Popen(words, cwd=ROOT, stdin=pipe, stdout=pipe, text=True) as job:
+            assert job.stdout is not None
+            assert "is kept as the run yard-interrupted" in job.stdout.read()
+    assert (tmp_path / "yard-interrupted" / "events.jsonl").read_text() == "recorded"
+    assert (run / "manifest.json").is_file()
 
 
 @pytest.mark.slow

@@ -2,10 +2,14 @@
 
 from pathlib import Path
 
+import pytest
+
 from pipeline.chain import wire
 from pipeline.config import load
-from pipeline.storage.plan import plan
-from pipeline.storage.run_folder import RunFolder
+from pipeline.contract.places import DROPPED
+from pipeline.errors import NotResumable
+from pipeline.storage.plan import PlannedStage, plan
+from pipeline.storage.run_folder import Entry, RunFolder
 
 
 def test_a_growing_place_needs_other_keyframes(tmp_path: Path) -> None:
@@ -17,3 +21,54 @@ def test_a_growing_place_needs_other_keyframes(tmp_path: Path) -> None:
     whole, other, grown = map(keys, ("pose.model=colmap", "pose.overlap=3", "pose.model=odometry"))
     assert whole["keyframe/parallax"] == other["keyframe/parallax"] != grown["keyframe/parallax"]
     assert whole["flow/dis"] == grown["flow/dis"]
+
+
+def plan_of_camera(folder: RunFolder, *options: str) -> list[PlannedStage]:
+    config = load(preset="live", overrides=options, uri="rtsp://camera/live")
+    return plan(wire(config.choices), folder, "source", 0)
+
+
+@pytest.fixture
+def recording(tmp_path: Path) -> RunFolder:
+    """The ledger of a camera run in which every stage has ended, with a file of each exporter."""
+    folder = RunFolder(tmp_path)
+    for planned in plan_of_camera(folder):
+        entry = Entry(planned.key, "made")
+        if planned.link.step == "export":
+            (tmp_path / planned.link.choice.model).write_text("recorded")
+            entry.artifacts = [folder.describe(planned.link.choice.model, "file")]
+        folder.record(planned.name, entry)
+    folder.write_facts({"probe": {"kind": "camera"}})
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("option", "why"),
+    [
+        ("decode.for_s=3", "read again for decode/camera, which differs"),
+        ("embed.fps=2", "read again for embed/appearance"),
+        ("export.flow_video=on", "read again for export/flow_video, which is missing"),
+        ("keyframe.spacing_s=0.5", "read again for keyframe/parallax"),
+        ("fuse.voxel=0.01", "remove the places that the camera has left"),
+    ],
+)
+def test_a_recording_is_not_replaced(recording: RunFolder, option: str, why: str) -> None:
+    before = dict(recording.entries), sorted(recording.path.iterdir())
+    with pytest.raises(NotResumable, match=why):
+        plan_of_camera(recording, option, "splat.seconds=5", "export.storyboard=none")
+    assert (recording.entries, sorted(recording.path.iterdir())) == before
+
+
+def test_later_steps_of_a_recording_are_repeated(recording: RunFolder) -> None:
+    def steps(option: str) -> set[str]:
+        return {p.link.step for p in plan_of_camera(recording, option) if p.action == "run"}
+
+    assert steps("splat.seconds=5") == {"splat", "export"}
+    recording.entries["export/earlier_places"].artifacts.clear()
+    # The saved keyframes of a long way are only its last stretch.
+    metrics = recording.entries["keyframe/parallax"].meter.metrics
+    metrics[DROPPED] = 40
+    with pytest.raises(NotResumable, match="remove the places"):
+        steps("fuse.voxel=0.01")
+    del metrics[DROPPED]
+    assert steps("fuse.voxel=0.01") == {"fuse", "objects", "splat", "export"}

@@ -15,6 +15,7 @@ from pipeline.errors import OutputError
 from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
 from pipeline.telemetry import Meter
+from tests.support import results
 
 
 @pytest.mark.parametrize(
@@ -101,6 +102,32 @@ def test_a_folder_is_replaced_whole(tmp_path: Path) -> None:
     with replacing_folder(tmp_path / "f") as temporary:
         (temporary / "fresh").touch()
     assert [p.name for p in (tmp_path / "f").iterdir()] == ["fresh"]
+
+
+@pytest.mark.parametrize("growing", [False, True])
+def test_results_are_on_the_disk_before_they_get_their_names(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, growing: bool
+) -> None:
+    """After a power failure, a file that was renamed earlier may be empty."""
+    flushed: set[tuple[int, int]] = set()
+    fsync = os.fsync
+
+    def state(file: Path | int) -> tuple[int, int]:
+        return os.stat(file).st_ino, os.stat(file).st_size
+
+    def record(handle: int) -> None:
+        fsync(handle)
+        if ".writing-" in os.readlink(f"/proc/self/fd/{handle}") or state(handle) == state(
+            tmp_path
+        ):
+            flushed.add(state(handle))
+
+    monkeypatch.setattr(os, "fsync", record)
+    results.export("colmap", tmp_path, [(results.views(growing=growing),)])
+    RunFolder(tmp_path).complete({})
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert {path.suffix for path in files} == {".bin", ".jpg", ".json"}
+    assert [path for path in (*files, tmp_path) if state(path) not in flushed] == []
 
 
 Opener = Callable[..., RunFolder]
