@@ -16,16 +16,20 @@ from pathlib import Path
 from pipeline.errors import DiskFull, OutputError
 
 __all__ = [
+    "WRITING",
     "creating",
     "disk_errors",
     "flush_to_disk",
     "link_or_copy",
     "remove_folder",
+    "remove_temporaries",
     "replacing",
     "replacing_folder",
     "write_text",
 ]
 
+WRITING = ".writing-"
+"""Beginning of the names of temporary files and folders."""
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 """Of renameat2(2)."""
 _PROCESS = os.urandom(6).hex()
@@ -160,6 +164,15 @@ def remove_folder(path: Path) -> None:
         path.parent.rmdir()
 
 
+def remove_temporaries(folder: Path) -> None:
+    """Remove what killed processes were writing below a folder; none may be writing there now."""
+    for path in list(folder.rglob(f"{WRITING}*")):
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path, ignore_errors=True)
+        else:
+            path.unlink(missing_ok=True)
+
+
 def link_or_copy(source: Path, target: Path) -> None:
     """Create a hard link, or copy the file where links are not supported."""
     with suppress(OSError):
@@ -184,4 +197,4 @@ def _temporary_beside(path: Path, suffix: str = "") -> Path:
 @functools.lru_cache(256)
 def _temporary_name(process: int, thread: int, number: int, suffix: str) -> str:
     # The same object each time: `pathlib` interns names, and Python 3.12 never frees those.
-    return f".writing-{_PROCESS}-{process}-{thread:x}-{number}{suffix}"
+    return f"{WRITING}{_PROCESS}-{process}-{thread:x}-{number}{suffix}"

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+from pipeline.atomic import write_text
 from pipeline.capacity.cost_model import Costs
 from pipeline.config import RunConfig
 from pipeline.errors import OutputError
@@ -64,12 +65,11 @@ def kept_costs(
     costs = _measured(config, width, height, fps, film)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        part = path.with_suffix(f".{os.getpid()}.part")
-        part.write_text(costs.as_json(), encoding="utf-8")
-        part.replace(path)
-    except OSError as error:
+        write_text(path, costs.as_json())
+    except (OSError, OutputError) as error:
+        why = getattr(error.__cause__ or error, "strerror", error)
         raise OutputError(
-            f"the costs cannot be kept in {folder} ({error.strerror}); let REEL3D_CACHE name a "
+            f"the costs cannot be kept in {folder} ({why}); let REEL3D_CACHE name a "
             "folder that can be written"
         ) from None
     return costs, str(path)

@@ -109,11 +109,12 @@ class Index:
 
         Raises:
             OutputError: The disk is full or not writable.
+            UsageError: The index is damaged.
         """
         now = {
             run.relative_to(self._root).as_posix(): (run / FILE).stat().st_mtime_ns for run in runs
         }
-        with disk_errors(self._folder), self._locked():
+        with self._errors(), self._locked():
             known = self._known()
             gone = [name for name in known if known[name] != now.get(name)]
             for start in range(0, len(gone), 500):
@@ -133,7 +134,8 @@ class Index:
 
     def nearest(self, feature: Array) -> list[Path]:
         """Return the runs with the rows whose features match best, the best first."""
-        found = nearest_rows(self._table(self._name), feature, NEAREST, "run")
+        with self._errors():
+            found = nearest_rows(self._table(self._name), feature, NEAREST, "run")
         return [self._root / name for name in dict.fromkeys(found["run"].to_pylist())]
 
     def _add(self, new: Sequence[str], stamps: dict[str, int]) -> None:
@@ -185,6 +187,20 @@ class Index:
 
     def _table(self, name: str) -> Any:
         return self._database.open_table(name)
+
+    @contextmanager
+    def _errors(self) -> Generator[None]:
+        """Turn a failure of the database into a clear error; it does not flush its files."""
+        try:
+            with disk_errors(self._folder):
+                yield
+        except RuntimeError as error:
+            # Its messages end with a location in its own source code.
+            why = re.sub(r", /\S+\.rs:.*", "", str(error), flags=re.DOTALL)
+            raise UsageError(
+                f"the search index cannot be used ({why}); delete {self._folder}, and the next "
+                "search builds it again"
+            ) from error
 
     @contextmanager
     def _locked(self) -> Generator[None]:

@@ -163,7 +163,7 @@ class JobRunner:
                     self._heard(job, json.loads(line))
                     if time.monotonic() - saved > SAVE_EVERY_S:
                         saved = time.monotonic()
-                        self._jobs.save(job, flush=False)
+                        self._jobs.save(job)
         self._processes.pop(job.id, None)
         return process.returncode
 

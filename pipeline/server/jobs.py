@@ -25,7 +25,7 @@ from typing import IO, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from pipeline.atomic import creating, disk_errors, replacing
+from pipeline.atomic import creating, disk_errors, flush_to_disk, write_text
 from pipeline.errors import OutputError
 from pipeline.storage import clean_name
 
@@ -123,7 +123,14 @@ class Jobs:
             options=options,
             submitted=now,
         )
+        # A job that was accepted survives a power failure.
+        if Path(source).parent == self.uploads:
+            with disk_errors(self.uploads):
+                flush_to_disk(source)
+                flush_to_disk(self.uploads)
         self.save(job)
+        with disk_errors(self._jobs):
+            flush_to_disk(self._jobs)
         return job
 
     def all(self) -> list[Job]:
@@ -169,7 +176,12 @@ class Jobs:
                 lines, _, _ = file.read().rpartition(b"\n")
         except FileNotFoundError:
             return [], start
-        return [json.loads(line) for line in lines.splitlines()], start + len(lines) + bool(lines)
+        events: list[dict[str, Any]] = []
+        for line in lines.splitlines():
+            # A crash or a full disk may have cut a line short.
+            with suppress(ValueError):
+                events.append(json.loads(line))
+        return events, start + len(lines) + bool(lines)
 
     def claim(self) -> tuple[Job, IO[bytes]] | None:
         """Return the oldest job that no server runs, and its locked file; None if there is none.
@@ -192,7 +204,7 @@ class Jobs:
             held.close()
         return None
 
-    def save(self, job: Job, *, flush: bool = True) -> None:
+    def save(self, job: Job) -> None:
         """Write a job; only for its submitter and the server that has claimed it.
 
         Raises:
@@ -200,8 +212,7 @@ class Jobs:
         """
         values = job.model_dump(mode="json")
         values |= {"source": job.source, "lost_servers": job.lost_servers}
-        with replacing(self._jobs / f"{job.id}.json", flush=flush) as path:
-            path.write_text(json.dumps(values), encoding="utf-8")
+        write_text(self._jobs / f"{job.id}.json", json.dumps(values))
 
     def tell(self, job: Job, event: dict[str, Any]) -> None:
         """Add an event of a job; only for the server that has claimed it."""

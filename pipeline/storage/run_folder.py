@@ -32,7 +32,14 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.atomic import creating, disk_errors, flush_to_disk, replacing, write_text
+from pipeline.atomic import (
+    creating,
+    disk_errors,
+    flush_to_disk,
+    remove_temporaries,
+    replacing,
+    write_text,
+)
 from pipeline.contract import Message, Places, messages
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
@@ -295,8 +302,9 @@ class RunFolder:
             del self.entries[name]
 
     def begin(self, config_yaml: str) -> None:
-        """Mark the run as incomplete and write its configuration."""
+        """Mark the run as incomplete, remove half-written files, and write its configuration."""
         (self.path / "manifest.json").unlink(missing_ok=True)
+        remove_temporaries(self.path)
         write_text(self.path / "config.yaml", config_yaml)
 
     def complete(self, manifest: dict[str, Any]) -> None:

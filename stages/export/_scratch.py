@@ -7,7 +7,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO
 
-from pipeline.atomic import disk_errors
+from pipeline.atomic import WRITING, disk_errors
 from pipeline.contract import Stage
 
 __all__ = ["Scratch", "Spool"]
@@ -32,7 +32,7 @@ class Scratch:
             context.scratch.mkdir(parents=True, exist_ok=True)
             return context.scratch
         if self._temporary is None:
-            self._temporary = TemporaryDirectory(prefix=".writing-", dir=context.folder)
+            self._temporary = TemporaryDirectory(prefix=WRITING, dir=context.folder)
         return Path(self._temporary.name)
 
     def close(self) -> None:

@@ -12,6 +12,7 @@ from typing import ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
+from pipeline.atomic import WRITING
 from pipeline.contract import Array, Options, Points, Splats, Stage, Views
 from pipeline.errors import PartNotMade, require
 from stages._formats.gaussian_encoding import warn_of_blur, writable
@@ -61,7 +62,7 @@ class Model(Stage[Config]):
         surfaces = scene_surfaces(self, NAME, points, cameras.R, cloud=self.config.points)
         with (
             publish(self, NAME, "scene") as path,
-            TemporaryDirectory(prefix=".writing-", dir=path.parent) as folder,
+            TemporaryDirectory(prefix=WRITING, dir=path.parent) as folder,
         ):
             inside = Path(folder) / "scene.usdc"
             usd = UsdWriter(inside, metric=views.scale == "metric")

@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from pipeline.errors import UsageError
 from pipeline.search import library, load_index
 
 
@@ -25,3 +26,15 @@ def test_an_index_is_loaded_before_the_first_question(
     before = library._session().size_bytes
     load_index(tmp_path)
     assert library._session().size_bytes > before + feature.size / 8
+
+
+@pytest.mark.parametrize("emptied", ["*.manifest", "data/*"])
+def test_a_damaged_index_is_one_line(tmp_path: Path, emptied: str) -> None:
+    database = lancedb.connect(tmp_path / library.FOLDER)
+    feature = pa.FixedSizeListArray.from_arrays(pa.array(np.ones(4, np.float32)), 4)
+    database.create_table("some", pa.table({"run": ["a"], "feature": feature}))
+    for file in tmp_path.rglob(emptied):
+        file.write_bytes(b"")
+    with pytest.raises(UsageError, match=r"cannot be used \(.*\); delete .*search, and") as raised:
+        library.Index(tmp_path, ("some", "")).nearest(np.ones(4))
+    assert ".rs:" not in str(raised.value)

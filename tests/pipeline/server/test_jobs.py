@@ -60,6 +60,20 @@ def test_another_server_sees_events_and_cancels(tmp_path: Path) -> None:
     assert one.is_cancelled(job.id)
 
 
+def test_a_job_survives_a_power_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    jobs, flushed = Jobs(tmp_path), list[int]()
+    monkeypatch.setattr(os, "fsync", lambda handle: flushed.append(os.fstat(handle).st_ino))
+    upload = jobs.uploads / "a.mp4"
+    upload.write_bytes(b"film")
+    job = jobs.submit(str(upload), "clip", "default", {})
+    (file,) = tmp_path.rglob(f"{job.id}.json")
+    assert flushed == [path.stat().st_ino for path in (upload, jobs.uploads, file, file.parent)]
+    # Events are not flushed.
+    file.with_suffix(".events").write_bytes(b'{"n": 0}\n{"n\0\0\n')
+    jobs.tell(job, {"n": 2})
+    assert jobs.events(job.id)[0] == [{"n": 0}, {"n": 2}]
+
+
 def test_the_events_of_a_long_run_start_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

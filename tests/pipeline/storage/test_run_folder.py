@@ -4,6 +4,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -220,6 +221,16 @@ def test_the_ledger_cannot_delete_outside_the_folder(opened: Opener, tmp_path: P
     folder = opened(resume=True)
     folder.forget("export/x")
     assert victim.read_text() == "mine"
+
+
+def test_what_a_killed_run_was_writing_is_removed(opened: Opener) -> None:
+    run = opened(resume=False).path
+    kept = {path.name for path in run.rglob("*")} | {"config.yaml", "sparse"}
+    with suppress(OSError), replacing(run / "a"), replacing_folder(run / "sparse" / "0") as folder:
+        (folder / "images.bin").touch()
+        opened(resume=True).begin("{}")
+        found = {path.name for path in run.rglob("*")}
+    assert found == kept
 
 
 def test_a_folder_that_is_no_run_is_refused(tmp_path: Path) -> None:
