@@ -310,7 +310,15 @@ def _first_place(folder: RunFolder, artifacts: list[dict[str, Any]]) -> list[dic
     for path in others & set(paths):
         link = first / path
         link.parent.mkdir(parents=True, exist_ok=True)
-        link.symlink_to(Path(*[".."] * (len(path.parts) + 1)) / path)
+        try:
+            link.symlink_to(Path(*[".."] * (len(path.parts) + 1)) / path)
+        except OSError as error:
+            shutil.rmtree(first, ignore_errors=True)
+            log.warning(
+                "%s is left out, since no link can be made there (%s); that place is %s itself",
+                *(first, error.strerror, folder.path),
+            )
+            return []
     return [folder.describe(f"{PLACES}/0", "links to the largest place")] if others else []
 
 

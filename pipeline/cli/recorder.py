@@ -38,7 +38,7 @@ from pipeline.errors import (
     UsageError,
 )
 from pipeline.sources import scheme
-from pipeline.storage import LATEST, Limit, Recording, free_folder
+from pipeline.storage import Limit, Recording, free_folder
 from pipeline.storage.recording import disk_bytes
 from pipeline.telemetry import EventFollower, Receiver
 from pipeline.worker_process import end_unused
@@ -360,7 +360,7 @@ def record_command(
     )
     with closing(recording), ExitStack() as stack:
         if options.view:
-            stack.enter_context(live_views({source.name: path / LATEST}, console))
+            stack.enter_context(live_views({source.name: path}, console))
         stack.enter_context(GracefulEnd(recorder.ending.set))
         stack.enter_context(_advising(options.keep))
         return recorder.run(receivers)

@@ -17,10 +17,11 @@ from pipeline.cli.argument_types import whole
 from pipeline.cli.viewer_file import write_viewer_file
 from pipeline.contract import Context, Event, Serving, Warn
 from pipeline.contract.places import EARLIER, JOINED, run_of_place
+from pipeline.contract.recording import newest_part
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
-from pipeline.storage import Recording, RunFolder
+from pipeline.storage import RunFolder
 
 __all__ = ["add_view"]
 
@@ -84,13 +85,13 @@ def _view(options: argparse.Namespace, console: Console) -> int:
             print(event.address, flush=True)
             console.print(_advice(event.address), highlight=False, markup=False, soft_wrap=True)
 
-    options.folder = Recording.newest(options.folder)
-    folder = RunFolder(run_of_place(options.folder))
+    folder = RunFolder(run_of_place(newest_part(options.folder)))
     if interrupted := folder.interrupted:
         advice = folder.advice_on_keyframes()
         hear(Warn(text=f"the run was interrupted; this is its last state{advice}"))
     if options.web:
         return _serve(options, Context(report=hear))
+    options.folder = newest_part(options.folder)
     for name in ("compare", "host", "port", "no_token"):
         if getattr(options, name):
             raise UsageError(f"--{name.replace('_', '-')} is for the page of --web; add --web")

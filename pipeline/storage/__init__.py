@@ -7,12 +7,11 @@ Must not know who runs the stages. Read `run_folder.py` first.
 
 from pipeline.storage.journal import ClipRecord, Journal, JournalState
 from pipeline.storage.plan import PlannedStage
-from pipeline.storage.recording import LATEST, Limit, Recording
+from pipeline.storage.recording import Limit, Recording
 from pipeline.storage.run_folder import STATE, RunFolder, clean_name, fingerprint, free_folder
 from pipeline.storage.snapshots import Snapshots
 
 __all__ = [
-    "LATEST",
     "STATE",
     "ClipRecord",
     "Journal",

@@ -7,6 +7,7 @@
               ...
               latest                    link to the newest part
               .reel3d/recording.json    the camera, and the parts made from it
+              .reel3d/newest            name of the newest part
 
 Only what is listed there is ever deleted: other folders, links, and files that were added to a part
 later are kept.
@@ -25,6 +26,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pipeline.atomic import creating, write_text
+from pipeline.contract.recording import NEWEST
 from pipeline.errors import DiskFull, OutputError
 from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
 
@@ -135,12 +137,6 @@ class Recording:
         except (OSError, ValueError, TypeError, KeyError):
             return False
 
-    @staticmethod
-    def newest(path: Path) -> Path:
-        """Return the link to the newest part if this is the folder of a recording, else `path`."""
-        is_recording = (path / STATE / RECORDING).is_file()
-        return path / LATEST if is_recording and (path / LATEST).is_symlink() else path
-
     def close(self) -> None:
         """Release the folder for other processes, and remove it if it holds no part."""
         if not any((self.path / name).is_dir() for name in self._parts):
@@ -158,10 +154,12 @@ class Recording:
         return part
 
     def point_to(self, part: Path) -> bool:
-        """Make `latest` a link to a part; return whether that was possible.
+        """Record a part as the newest; return whether `latest` could be made a link to it too.
 
-        It is not on file systems without links, and if the user has something else of that name.
+        It cannot on file systems without links, and if the user has something else of that name.
         """
+        with suppress(DiskFull):
+            write_text(self.path / NEWEST, part.name)
         link, temporary = self.path / LATEST, self.path / STATE / LATEST
         if os.path.lexists(link) and not link.is_symlink():
             return False

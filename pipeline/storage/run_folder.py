@@ -41,6 +41,7 @@ from pipeline.atomic import (
     write_text,
 )
 from pipeline.contract import Message, Places, messages
+from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
 from pipeline.telemetry import Meter, meter_from_dict
@@ -206,9 +207,10 @@ class RunFolder:
         folder.fresh = False
         if folder.manifest() is None:
             if (folder._state / RECORDING).is_file():
+                example = "" if (part := newest_part(path)) == path else f", such as {part}"
                 raise UsageError(
-                    f"{path} holds the parts of a camera run, a run folder each; give one of them, "
-                    f"such as {path}/latest"
+                    f"{path} holds the parts of a camera run, a run folder each; give one of them"
+                    + example
                 )
             if folder.interrupted:
                 if not or_running:

@@ -7,6 +7,7 @@ from pathlib import Path
 import viser
 
 from pipeline.contract.places import EARLIER, JOINED, PLACES
+from pipeline.contract.recording import NEWEST, newest_part
 from stages.view._run_panel import MAIN, RunPanel
 from stages.view._run_scene import RunScene
 
@@ -14,11 +15,12 @@ __all__ = ["RunPage"]
 
 
 class RunPage:
-    """Follows a run folder, or the link to the newest part of a camera run.
+    """Follows a run folder, or the newest part of a camera run.
 
     Args:
         server: Shows the page.
-        source: The run folder, that of a place in it, or a link to either; it may not exist yet.
+        source: The run folder, that of a place in it, a link to either, or the folder of the
+            parts; it may not exist yet.
         most_points: See `RunScene`.
         most_splats: See `RunScene`.
         compare: Another run folder to switch to.
@@ -42,8 +44,8 @@ class RunPage:
         """Chosen place of the run; None: that of `source`."""
 
     def update(self) -> None:
-        """Show the current state; start over if another place was chosen or the link has moved."""
-        root = self._source.resolve()
+        """Show the current state; start over if another place was chosen or a part has begun."""
+        root = newest_part(self._source).resolve()
         if root.parent.name == PLACES:
             root, self._place = root.parents[1], self._place or root.name
         place = root if self._place in (None, MAIN) else root / PLACES / self._place
@@ -64,7 +66,7 @@ class RunPage:
 
     def _begin(self, root: Path, place: Path) -> None:
         # Parts have the name of their time, which is too long for a title.
-        title = self._source.parent.name if self._source.is_symlink() else root.name
+        title = root.parent.name if (root.parent / NEWEST).is_file() else root.name
         self.scene = RunScene(self._server, place, **self._most)
         self.compared = None
         compared = None

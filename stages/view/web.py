@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 from pydantic import Field
 
 from pipeline.contract import Options, Serving, Viewer
+from pipeline.contract.recording import newest_part
 from pipeline.errors import UsageError, require
 
 if TYPE_CHECKING:
@@ -52,8 +53,8 @@ class Model(Viewer[Config]):
         """
         if out is not None:
             raise UsageError("the page in the browser is not written to a file; leave out --web")
-        for folder in (source, self.config.compare):
-            waits = folder is None or (self.config.wait and folder is source)
+        for folder in (newest_part(source), self.config.compare):
+            waits = folder is None or (self.config.wait and folder is not self.config.compare)
             if not waits and not any((folder / sign).is_file() for sign in SIGNS):
                 raise UsageError(
                     f"{folder} is not a run folder; `reel3d run` prints the one it made"

@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from pipeline.contract.recording import NEWEST, newest_part
 from pipeline.errors import DiskFull, OutputError
-from pipeline.storage import LATEST, Limit, Recording
+from pipeline.storage import Limit, Recording
 from pipeline.storage import recording as module
+from pipeline.storage.recording import LATEST
 
 CAMERA = "rtsp://***@gate/live"
 SMALL = Limit("1MB", bytes=1_000_000)
@@ -139,10 +141,14 @@ def test_a_folder_without_parts_is_removed(tmp_path: Path) -> None:
 def test_the_link_leads_to_the_newest(yard: Recording) -> None:
     for part in (make(yard), make(yard)):
         assert yard.point_to(part)
-        assert Recording.newest(yard.path).resolve() == part.resolve()
+        assert newest_part(yard.path) == part == (yard.path / LATEST).resolve()
     (yard.path / LATEST).unlink()
     (yard.path / LATEST).mkdir()
-    assert not yard.point_to(part)
+    assert not yard.point_to(part := make(yard))
+    assert newest_part(yard.path) == part
+    for name in ("..", "/etc", "a/../..", ""):
+        (yard.path / NEWEST).write_text(name)
+        assert newest_part(yard.path) == yard.path
 
 
 def test_a_folder_belongs_to_one_camera_and_process(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """The run folder: names, fingerprints, kept messages, the ledger."""
 
+import errno
 import json
 import os
 import sys
@@ -10,13 +11,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from pipeline import lifecycle
 from pipeline.atomic import replacing, replacing_folder
+from pipeline.config import load
 from pipeline.contract import Actions, Loss
 from pipeline.errors import OutputError
 from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
-from pipeline.telemetry import Meter
+from pipeline.telemetry import Meter, SilentListener
 from tests.support import results
+from tests.support.faulty_run import PRESET, film
 
 
 @pytest.mark.parametrize(
@@ -257,3 +261,20 @@ def test_what_is_written_with_every_clip_interns_no_new_names(
         counts.append(len(interned))
     assert counts[-1] == counts[2]
     assert len(list(snapshots.folder.iterdir())) == 2
+
+
+def test_several_places_need_no_links(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse(*_: object) -> None:
+        """As exFAT does."""
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
+
+    monkeypatch.setattr(os, "symlink", refuse)
+    source, out = film(tmp_path), tmp_path / "run"
+    config = load(file=PRESET, overrides=["pose.places=2"], uri=source.uri)
+    done = lifecycle.run(source, config, out, SilentListener())
+    assert done.exit_code == 0
+    assert all((out / one["path"]).exists() for one in done.manifest["artifacts"])
+    assert [path.name for path in (out / "places").iterdir()] == ["1"]
+    assert "places/0 is left out" in caplog.text

@@ -11,6 +11,7 @@ import pytest
 
 from pipeline.atomic import write_text
 from pipeline.contract import Context
+from pipeline.contract.recording import NEWEST
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
@@ -265,15 +266,15 @@ def test_the_panel_tells_whether_the_camera_is_tracked(server, tmp_path):
 
 
 def test_the_page_follows_the_newest_part_of_a_camera_run(server, run_folder, tmp_path):
-    newest = tmp_path / "latest"
-    newest.symlink_to(run_folder)
-    page = RunPage(server, newest, most_points=1000, most_splats=1000)
+    yard = tmp_path / "yard"
+    shutil.copytree(run_folder, yard / "first")
+    write_text(yard / NEWEST, "first")
+    page = RunPage(server, yard, most_points=1000, most_splats=1000)
     page.update()
     first = page.scene
     assert server.scene.get_handle_by_name("/cameras/7") is not None
-    (tmp_path / "next").mkdir()
-    newest.unlink()
-    newest.symlink_to("next")
+    (yard / "next").mkdir()
+    write_text(yard / NEWEST, "next")
     page.update()
     assert page.scene is not first
     assert page.scene.cameras is None
