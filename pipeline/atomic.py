@@ -159,7 +159,8 @@ def remove_folder(path: Path) -> None:
     """Remove a folder, so that no part of it is ever seen under its name; an empty parent too."""
     temporary = _temporary_beside(path)
     path.replace(temporary)
-    shutil.rmtree(temporary)
+    # On NFS and FUSE, a file that a viewer has open keeps its folder.
+    shutil.rmtree(temporary, ignore_errors=True)
     with suppress(OSError):
         path.parent.rmdir()
 

@@ -66,6 +66,10 @@ class UsdWriter:
             inside = self._stage.GetRootLayer().realPath
             require("pxr.UsdUtils").CreateNewUsdzPackage(inside, str(path), Path(inside).name)
 
+    def close(self) -> None:
+        """Release the file: on NFS and FUSE, the folder of an open file cannot be removed."""
+        del self._stage
+
     def add_mesh(self, xyz: Array, normals: Array, rgb: Array, triangles: Array) -> None:
         """Add triangles: rows [F, 3] of vertices [N, 3] with unit normals and colors, uint8."""
         mesh = self._geom.Mesh.Define(self._stage, "/scene/mesh")

@@ -5,6 +5,7 @@ y points up. The camera `path` follows the film, at 24 time codes a second.
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import ClassVar, Literal
@@ -60,12 +61,12 @@ class Model(Stage[Config]):
             return
         cameras = scene_cameras(self, views, points, NAME)
         surfaces = scene_surfaces(self, NAME, points, cameras.R, cloud=self.config.points)
+        metric = views.scale == "metric"
         with (
             publish(self, NAME, "scene") as path,
             TemporaryDirectory(prefix=WRITING, dir=path.parent) as folder,
+            closing(UsdWriter(inside := Path(folder, "scene.usdc"), metric=metric)) as usd,
         ):
-            inside = Path(folder) / "scene.usdc"
-            usd = UsdWriter(inside, metric=views.scale == "metric")
             add_cameras(usd, cameras)
             if "mesh" in surfaces:
                 mesh = surfaces["mesh"]

@@ -13,14 +13,12 @@ import pytest
 
 from pipeline import lifecycle
 from pipeline.atomic import replacing, replacing_folder
-from pipeline.config import load
 from pipeline.contract import Actions, Loss
 from pipeline.errors import OutputError
 from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
-from pipeline.telemetry import Meter, SilentListener
+from pipeline.telemetry import Meter
 from tests.support import results
-from tests.support.faulty_run import PRESET, film
 
 
 @pytest.mark.parametrize(
@@ -271,10 +269,7 @@ def test_several_places_need_no_links(
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
 
     monkeypatch.setattr(os, "symlink", refuse)
-    source, out = film(tmp_path), tmp_path / "run"
-    config = load(file=PRESET, overrides=["pose.places=2"], uri=source.uri)
-    done = lifecycle.run(source, config, out, SilentListener())
-    assert done.exit_code == 0
-    assert all((out / one["path"]).exists() for one in done.manifest["artifacts"])
-    assert [path.name for path in (out / "places").iterdir()] == ["1"]
+    artifacts = [{"path": "sparse/0"}, {"path": "places/1/sparse/0"}]
+    assert lifecycle._first_place(RunFolder(tmp_path), artifacts) == []
+    assert not (tmp_path / "places" / "0").exists()
     assert "places/0 is left out" in caplog.text

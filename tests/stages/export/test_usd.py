@@ -1,7 +1,9 @@
 """OpenUSD, read and checked by its own library; the same view of it must stay the same."""
 
+import os
 import sys
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -142,3 +144,16 @@ def test_a_full_disk_is_one_clear_line(pxr, tmp_path, most_bytes):
     with file_size_limit(most_bytes), pytest.raises(OutputError, match="no space is left there"):
         results.export("usd", tmp_path, [(results.views(), results.points())])
     assert list(tmp_path.iterdir()) == []
+
+
+def test_no_file_is_open_when_its_folder_is_removed(pxr, tmp_path, monkeypatch):
+    """NFS and FUSE keep such a file under another name, so that its folder is not empty."""
+    held, rmdir = [], os.rmdir
+
+    def checked(path, **more):
+        held.append(str(path) in Path("/proc/self/maps").read_text())
+        rmdir(path, **more)
+
+    monkeypatch.setattr(os, "rmdir", checked)
+    exported(pxr, tmp_path, results.views(), results.points())
+    assert held == [False]
