@@ -101,7 +101,9 @@ def replacing(path: Path, *, flush: bool = True) -> Generator[Path]:
             temporary.chmod(mode)
             temporary.replace(path)
     finally:
-        temporary.unlink(missing_ok=True)
+        # On a disk that has failed, this must not hide the clear error.
+        with suppress(OSError):
+            temporary.unlink()
 
 
 @contextmanager

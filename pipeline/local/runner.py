@@ -107,7 +107,8 @@ class LocalRunner:
     _fell_behind: bool = False
     """Whether the place was ever `BEHIND_S` behind the camera."""
     _finished_at: float = math.inf
-    """When the finished place of a camera reached the splats (`time.monotonic`, s)."""
+    """When the finished place of a camera reached the splats (`time.monotonic`, s); -inf once an
+    error has ended the run."""
 
     def __post_init__(self) -> None:
         self.warnings = LiveWarnings(self.listener, live=self.live)
@@ -213,6 +214,10 @@ class LocalRunner:
                     self._finished_at = min(self._finished_at, time.monotonic())
                 yield item
             self._finished_at = min(self._finished_at, time.monotonic())
+        except Exception:
+            # The error waits behind the splats, which would pause for the place for ever.
+            self._finished_at = -math.inf
+            raise
         finally:
             close_items(items)
 

@@ -3,6 +3,7 @@
 import json
 import queue
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,9 +15,11 @@ import pytest
 import pipeline
 from pipeline.config import load
 from pipeline.contract import Actions, Keyframes, Places, Source, Splats, Views
+from pipeline.errors import DiskFull
 from pipeline.lifecycle import run
 from pipeline.local.items import is_growing, keeps_last, repeated
 from pipeline.local.prefetch import Prefetch
+from pipeline.storage import PlannedStage
 from pipeline.telemetry import SilentListener
 from tests.support.on_ray import SCRIPTED, misbehaving
 
@@ -63,6 +66,26 @@ def test_the_finished_place_does_not_wait_for_starved_splats(
     splat = splat_stage(short_film, tmp_path, "splat.model=starved", f"splat.calls={calls}")
     assert len(calls.read_text().split()) == 1
     assert (splat["state"], splat["losses"]) == ("made", [])
+
+
+@pytest.mark.slow
+def test_a_full_disk_does_not_wait_for_starved_splats(
+    short_film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, finalize = tmp_path / "calls.txt", PlannedStage.finalize
+
+    def fill_disk(planned: PlannedStage, *arguments: Any) -> None:
+        if planned.link.step != "pose":
+            return finalize(planned, *arguments)
+        while not calls.exists():
+            time.sleep(0.05)
+        raise DiskFull("no space is left")
+
+    monkeypatch.setattr(PlannedStage, "finalize", fill_disk)
+    words = ("splat.model=starved", "splat.wait_s=60", f"splat.calls={calls}")
+    with pytest.raises(DiskFull):
+        splat_stage(short_film, tmp_path, *words, "pose.finishes=false")
+    assert time.time() - calls.stat().st_mtime < 30
 
 
 @pytest.mark.slow
