@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import atexit
 import gc
 import os
 import sys
-from contextlib import suppress
 
+from pipeline.cli.process_exit import exit_unless_finished
 from pipeline.cli.standard_streams import guard_stderr, open_missing_streams
 from pipeline.native_threads import LIVE_SETTINGS, SETTINGS
 from pipeline.worker_process import prestart
@@ -31,7 +30,6 @@ def main() -> int:
         if sys.argv[1:2] and sys.argv[1] in READ_FILMS:
             prestart(*DECODE)
             guard_stderr()
-        from pipeline.cli.main import INTERRUPTED
         from pipeline.cli.main import main as run
         from pipeline.worker import keep_freed
     except KeyboardInterrupt:
@@ -39,13 +37,7 @@ def main() -> int:
         return 130
     keep_freed()
     code = run()
-    if code == INTERRUPTED:
-        # Threads may still be inside stages. Python would end them when they return from C++, which
-        # aborts the process.
-        atexit._run_exitfuncs()  # pyright: ignore[reportPrivateUsage]
-        with suppress(OSError):
-            sys.stdout.flush()
-        os._exit(code)
+    exit_unless_finished(code)
     # Python would search everything for garbage before it exits, which takes up to 0.4 s. Triton,
     # which transformers imports, needs that: it prints dozens of lines about what is left over.
     if "triton" not in sys.modules:

@@ -33,7 +33,7 @@ from pipeline.telemetry import LogSettings, configure
 from pipeline.version import version
 from pipeline.weights import accept
 
-__all__ = ["INTERRUPTED", "main"]
+__all__ = ["main"]
 
 INTERRUPTED = 130
 ALWAYS = ("run", "options", "doctor")

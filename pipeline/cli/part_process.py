@@ -23,6 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
+from pipeline.cli.process_exit import exit_unless_finished
 from pipeline.cli.standard_streams import guard_stderr
 from pipeline.contract.wall_clock import started_at
 from pipeline.errors import DiskFull, Reel3dError
@@ -207,4 +208,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    exit_unless_finished(exit_code := main())
+    sys.exit(exit_code)

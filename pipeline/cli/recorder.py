@@ -116,6 +116,8 @@ class Recorder:
         self._retry_at = 0.0
         self._waits_in_line = False
         """Whether the next part waits until the camera is free."""
+        self._had_no_room: list[PartProcess] = []
+        """The parts that were running when one was last deleted because the disk was full."""
         self._warned: set[str] = set()
 
     def run(self, receivers: Sequence[Receiver]) -> int:
@@ -247,7 +249,9 @@ class Recorder:
                 raise StoppedEarly(why)
             return
         if part.disk_full:
-            self._make_room(DiskFull(why))
+            # All running parts fail on a full disk; one deletion answers them all.
+            if part not in self._had_no_room:
+                self._make_room(DiskFull(why))
             why = why.partition("; ")[0]
         if part.started_ns is not None:
             self._exit_code = PartNotMade.exit_code
@@ -278,6 +282,7 @@ class Recorder:
         pruned = None if keep is None else self._recording.prune_oldest(self._live())
         if pruned is None:
             raise error
+        self._had_no_room = list(self._running)
         self._tell_pruned(pruned.path, pruned.bytes, pruned.left, "the disk is full")
 
     def _review(self) -> None:

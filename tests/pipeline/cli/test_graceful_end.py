@@ -1,6 +1,8 @@
 """Which signals stop a camera, and which abort its run."""
 
 import signal
+import subprocess
+import sys
 import threading
 import time
 
@@ -51,3 +53,26 @@ def test_with_nohup_the_camera_goes_on() -> None:
     with GracefulEnd(stopped.set):
         signal.raise_signal(signal.SIGHUP)
     assert not stopped.is_set()
+
+
+def test_an_error_gives_its_exit_code_while_a_thread_is_in_compiled_code() -> None:
+    code = """
+import sys, threading, time
+import cv2, numpy
+import pipeline.cli.main
+from pipeline.cli.__main__ import main
+
+def work(blur=cv2.blur, image=numpy.zeros((64, 64))):
+    while True:
+        blur(image, (3, 3))
+
+def fail():
+    threading.Thread(target=work, daemon=True).start()
+    time.sleep(0.1)
+    return 2
+
+pipeline.cli.main.main = fail
+sys.exit(main())
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
+    assert (done.returncode, done.stderr) == (2, b"")

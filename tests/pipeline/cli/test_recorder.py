@@ -226,6 +226,18 @@ def test_a_full_disk_costs_the_oldest_part_where_the_user_allows_it(stage) -> No
         yard.after(0)
 
 
+def test_parts_that_fail_together_on_a_full_disk_cost_one_deletion(stage) -> None:
+    yard = stage(keep=Limit("50GB", bytes=50 * 10**9))
+    for number in range(2):
+        yard.after(3600)[-1].started_ns = number
+        yard.after(0)
+    for part in Part.made:
+        part.fail(2, "cannot write x: no space is left there", disk_full=True)
+    yard.after(0)
+    first, second, third = yard.after(61)
+    assert (first.folder.exists(), second.folder.exists(), third.begun) == (False, True, True)
+
+
 def test_no_event_is_delivered_by_two_parts(stage) -> None:
     yard = stage()
     got: list[str] = []
