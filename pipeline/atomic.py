@@ -10,12 +10,14 @@ import os
 import shutil
 import threading
 from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from pipeline.errors import DiskFull, OutputError
 
 __all__ = [
+    "FLUSHED_TOGETHER",
     "WRITING",
     "creating",
     "disk_errors",
@@ -30,6 +32,8 @@ __all__ = [
 
 WRITING = ".writing-"
 """Beginning of the names of temporary files and folders."""
+FLUSHED_TOGETHER = 16
+"""Number of files that wait for the disk at once; on a hard disk, each wait takes tens of ms."""
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 """Of renameat2(2)."""
 _PROCESS = os.urandom(6).hex()
@@ -120,16 +124,23 @@ def replacing_folder(path: Path) -> Generator[Path]:
     try:
         with disk_errors(path):
             yield temporary
-            for folder, _, names in os.walk(temporary, topdown=False):
-                for name in (*names, os.curdir):
-                    flush_to_disk(os.path.join(folder, name))
+            for folder, _, names in os.walk(temporary):
+                flush_to_disk(folder, *(os.path.join(folder, name) for name in names))
             _replace_folder(temporary, path)
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
 
 
-def flush_to_disk(path: Path | str) -> None:
-    """Wait until the content of a file, or the names in a folder, are on the disk."""
+def flush_to_disk(*paths: Path | str) -> None:
+    """Wait until the contents of files, and the names in folders, are on the disk."""
+    if len(paths) == 1:
+        _flush(paths[0])
+        return
+    with ThreadPoolExecutor(FLUSHED_TOGETHER, "flush") as threads:
+        list(threads.map(_flush, paths))
+
+
+def _flush(path: Path | str) -> None:
     handle = os.open(path, os.O_RDONLY)
     try:
         os.fsync(handle)

@@ -126,8 +126,7 @@ class Jobs:
         # A job that was accepted survives a power failure.
         if Path(source).parent == self.uploads:
             with disk_errors(self.uploads):
-                flush_to_disk(source)
-                flush_to_disk(self.uploads)
+                flush_to_disk(source, self.uploads)
         self.save(job)
         with disk_errors(self._jobs):
             flush_to_disk(self._jobs)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import zlib
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Literal
 
 import cv2
 import numpy as np
 
-from pipeline.atomic import replacing
+from pipeline.atomic import FLUSHED_TOGETHER, flush_to_disk, replacing
 from pipeline.contract import Array, Artifact, Stage, Views
 from stages.export._publish import publish_folder
 
@@ -65,12 +66,17 @@ class ImageWriter:
     def _renew(self, names: list[str], views: Views) -> None:
         assert self._stage.context.folder is not None, "exporters are opened with a run folder"
         folder = self._stage.context.folder / "images"
-        for name, image in zip(names, views.images, strict=True):
-            checksum = zlib.crc32(image[::EVERY, ::EVERY].tobytes())
-            if self._written.get(name) != checksum:
-                with replacing(folder / name) as path:
-                    path.write_bytes(self._encode(image))
-                self._written[name] = checksum
+        checksums = [zlib.crc32(image[::EVERY, ::EVERY].tobytes()) for image in views.images]
+        changed = [k for k, name in enumerate(names) if self._written.get(name) != checksums[k]]
+        for start in range(0, len(changed), FLUSHED_TOGETHER):
+            some = changed[start : start + FLUSHED_TOGETHER]
+            with ExitStack() as stack:
+                paths: list[Path] = []
+                for k in some:
+                    paths.append(stack.enter_context(replacing(folder / names[k], flush=False)))
+                    paths[-1].write_bytes(self._encode(views.images[k]))
+                flush_to_disk(*paths)
+            self._written |= {names[k]: checksums[k] for k in some}
         self._remove_except(self._needed | set(names))
         self._needed = set(names)
         self._stage.context.report(Artifact(path="images", kind="images"))

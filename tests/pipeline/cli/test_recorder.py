@@ -234,8 +234,8 @@ def test_parts_that_fail_together_on_a_full_disk_cost_one_deletion(stage) -> Non
     for part in Part.made:
         part.fail(2, "cannot write x: no space is left there", disk_full=True)
     yard.after(0)
-    first, second, third = yard.after(61)
-    assert (first.folder.exists(), second.folder.exists(), third.begun) == (False, True, True)
+    assert [part.folder.exists() for part in Part.made] == [False, True]
+    assert yard.after(61)[2].begun
 
 
 def test_no_event_is_delivered_by_two_parts(stage) -> None:

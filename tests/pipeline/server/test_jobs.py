@@ -67,7 +67,8 @@ def test_a_job_survives_a_power_failure(tmp_path: Path, monkeypatch: pytest.Monk
     upload.write_bytes(b"film")
     job = jobs.submit(str(upload), "clip", "default", {})
     (file,) = tmp_path.rglob(f"{job.id}.json")
-    assert flushed == [path.stat().st_ino for path in (upload, jobs.uploads, file, file.parent)]
+    inodes = [path.stat().st_ino for path in (upload, jobs.uploads, file, file.parent)]
+    assert (set(flushed[:2]), flushed[2:]) == (set(inodes[:2]), inodes[2:])
     # Events are not flushed.
     file.with_suffix(".events").write_bytes(b'{"n": 0}\n{"n\0\0\n')
     jobs.tell(job, {"n": 2})
