@@ -8,6 +8,7 @@ import functools
 import itertools
 import os
 import shutil
+import tempfile
 import threading
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
@@ -62,6 +63,12 @@ def disk_errors(path: Path) -> Generator[None]:
         yield
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            if path == Path(tempfile.gettempdir()):
+                # Not `DiskFull`, for which a recording, maybe on another disk, deletes parts.
+                raise OutputError(
+                    f"cannot write {path}: no space is left there; free some, or let TMPDIR name "
+                    "another folder"
+                ) from error
             raise DiskFull(
                 f"cannot write {path}: no space is left there; free some, then add --resume to the "
                 "same command"

@@ -111,7 +111,8 @@ class PartProcess:
         """Return the exit code; None while it runs."""
         code = self._process.poll()
         if code is not None:
-            self._close()
+            # After a failure, its workers would go on writing to a folder that may be deleted now.
+            self.kill()
             if code < 0 and not self.failure:
                 self.failure = f"it was ended by {signal.Signals(-code).name}"
         return code
@@ -121,9 +122,6 @@ class PartProcess:
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
-        self._close()
-
-    def _close(self) -> None:
         assert self._process.stdin is not None
         with suppress(OSError):
             self._process.stdin.close()

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Literal
 
 from pipeline.atomic import write_text
+from pipeline.errors import OutputError
 
 __all__ = ["examine", "record", "user_record"]
 
@@ -31,7 +32,7 @@ def record() -> Path | None:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             write_text(path, json.dumps(_here()))
-        except OSError:
+        except (OSError, OutputError):
             continue
         return path
     return None

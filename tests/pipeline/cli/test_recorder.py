@@ -322,3 +322,20 @@ def test_output_that_stalls_holds_up_nothing(stage, monkeypatch: pytest.MonkeyPa
     assert got[0].startswith('{"source": "gate", "part": "')
     assert got[1:] == [str(part.folder)]
     assert blocked == [f"True{line}" for line in got]
+
+
+def test_the_workers_of_a_failed_part_end_with_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    late = tmp_path / "late"
+    script = f"(sleep 1; touch {late}) >/dev/null & exit 2"
+    monkeypatch.setattr(
+        "pipeline.cli.part_process.start_child",
+        lambda _, **options: subprocess.Popen(["sh", "-c", script], **options),
+    )
+    part = PartProcess(tmp_path, {})
+    while part.poll() is None:
+        time.sleep(0.01)
+    late.unlink(missing_ok=True)
+    time.sleep(1.5)
+    assert not late.exists()

@@ -206,7 +206,14 @@ def test_what_was_never_compiled_is_cold(recorded: Path) -> None:
 def test_what_a_user_compiles_for_a_read_only_package_is_warm(
     recorded: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    recorded.parent.write_text("no folder: nothing can be written here")
+    touch = Path.touch
+
+    def refuse(path: Path, **more: Any) -> None:
+        if path.parent == recorded.parent:
+            raise OSError(errno.EROFS, "Read-only file system")
+        touch(path, **more)
+
+    monkeypatch.setattr(Path, "touch", refuse)
     assert state.record() == state.user_record()
     assert state.examine()[0] == "warm"
 

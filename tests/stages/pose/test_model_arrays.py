@@ -6,7 +6,7 @@ import numpy as np
 import pycolmap
 import pytest
 
-from pipeline.errors import DiskFull
+from pipeline.errors import DiskFull, OutputError
 from stages.pose._model_arrays import ModelArrays, observations_of
 from tests.support.full_disk import file_size_limit
 
@@ -45,8 +45,9 @@ def test_they_hold_what_the_model_holds(model: pycolmap.Reconstruction) -> None:
 
 @pytest.mark.usefixtures("full_disk")
 def test_a_full_disk_is_no_smaller_model(model: pycolmap.Reconstruction) -> None:
-    with pytest.raises(DiskFull, match="no space is left there"):
+    with pytest.raises(OutputError, match=r"no space is left there.*TMPDIR") as raised:
         ModelArrays.of(model)
+    assert not isinstance(raised.value, DiskFull)
 
 
 def test_a_large_model_gives_the_same_observations_point_by_point(
