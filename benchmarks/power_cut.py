@@ -64,7 +64,8 @@ def state(run: Path) -> list[str]:
     files = [path for path in run.rglob("*") if path.is_file() and "/." not in str(path)]
     # Both are empty where there is nothing to report.
     files = [path for path in files if path.name not in ("errors.jsonl", "events.jsonl")]
-    empty = sum(not path.read_bytes().strip(b"\0") for path in files)
+    empty = [path.name for path in files if not path.read_bytes().strip(b"\0")]
+    named = f" ({', '.join(empty)})" if 0 < len(empty) < 4 else ""
     cameras = "no model"
     if (model := run / "sparse" / "0").is_dir():
         # COLMAP allocates memory without bounds for an empty file.
@@ -74,7 +75,7 @@ def state(run: Path) -> list[str]:
     if (manifest := folder.manifest()) is not None:
         wrong = sum(folder.describe(a["path"], a["kind"]) != a for a in manifest["artifacts"])
         complete = f"{wrong} checksums are wrong" if wrong else "holds"
-    return [f"{empty} of {len(files)}", cameras, complete]
+    return [f"{len(empty)} of {len(files)}{named}", cameras, complete]
 
 
 def main() -> None:
