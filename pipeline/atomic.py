@@ -63,7 +63,8 @@ def disk_errors(path: Path) -> Generator[None]:
         yield
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-            if path == Path(tempfile.gettempdir()):
+            # `gettempdir` would try to write there.
+            if tempfile.tempdir and path == Path(tempfile.tempdir):
                 # Not `DiskFull`, for which a recording, maybe on another disk, deletes parts.
                 raise OutputError(
                     f"cannot write {path}: no space is left there; free some, or let TMPDIR name "

@@ -16,6 +16,7 @@ import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
 
+from pipeline.errors import OutputError
 from pipeline.native_threads import SETTINGS
 from pipeline.signals import start_child
 
@@ -57,7 +58,7 @@ def prestart(*modules: str) -> None:
     """Start a process for the next worker, which already imports some modules."""
     atexit.register(end_unused)
     # What fails now fails again when the worker is needed, and is reported then.
-    with suppress(OSError):
+    with suppress(OSError, OutputError):
         _ahead.append(_start(modules))
 
 
@@ -73,11 +74,17 @@ def end_unused() -> None:
 
 
 def _start(modules: tuple[str, ...]) -> WorkerProcess:
+    try:
+        log, name = tempfile.mkstemp()
+    except OSError as error:
+        raise OutputError(
+            f"cannot write a temporary file ({error.strerror}); free some space, or let TMPDIR "
+            "name another folder"
+        ) from error
+    os.unlink(name)
     ours, theirs = socket.socketpair()
     stopper, stopped = socket.socketpair()
     pair = [theirs.fileno(), stopped.fileno()]
-    log, name = tempfile.mkstemp()
-    os.unlink(name)
     try:
         process = start_child(
             "pipeline.worker",

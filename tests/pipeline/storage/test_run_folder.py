@@ -14,10 +14,11 @@ import pytest
 from pipeline import lifecycle
 from pipeline.atomic import replacing, replacing_folder
 from pipeline.contract import Actions, Loss
-from pipeline.errors import OutputError
+from pipeline.errors import DiskFull, OutputError
 from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
 from pipeline.telemetry import Meter
+from pipeline.worker_process import prestart, take_process
 from tests.support import results
 
 
@@ -77,6 +78,18 @@ def test_a_disk_that_fails_is_one_line(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(os, "unlink", fail)
     with pytest.raises(OutputError, match="its disk fails"), replacing(tmp_path / "a"):
         pass
+
+
+def test_no_temporary_folder_is_left_on_a_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", None)
+    monkeypatch.setattr("tempfile._candidate_tempdir_list", list)
+    with pytest.raises(DiskFull), replacing(tmp_path / "a"):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    prestart()
+    with pytest.raises(OutputError, match="let TMPDIR name another folder"):
+        take_process()
 
 
 def test_a_failed_write_leaves_the_old_file_and_no_rest(tmp_path: Path) -> None:
