@@ -18,7 +18,7 @@ from pipeline.errors import DiskFull, OutputError
 from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
 from pipeline.telemetry import Meter
-from pipeline.worker_process import prestart, take_process
+from pipeline.worker_process import end_unused, prestart, take_process
 from tests.support import results
 
 
@@ -87,6 +87,7 @@ def test_no_temporary_folder_is_left_on_a_full_disk(
     monkeypatch.setattr("tempfile._candidate_tempdir_list", list)
     with pytest.raises(DiskFull), replacing(tmp_path / "a"):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    end_unused()
     prestart()
     with pytest.raises(OutputError, match="let TMPDIR name another folder"):
         take_process()
