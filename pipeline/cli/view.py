@@ -85,13 +85,15 @@ def _view(options: argparse.Namespace, console: Console) -> int:
             print(event.address, flush=True)
             console.print(_advice(event.address), highlight=False, markup=False, soft_wrap=True)
 
-    folder = RunFolder(run_of_place(newest_part(options.folder)))
+    shown = newest_part(options.folder)
+    folder = RunFolder(run_of_place(shown))
     if interrupted := folder.interrupted:
         advice = folder.advice_on_keyframes()
         hear(Warn(text=f"the run was interrupted; this is its last state{advice}"))
     if options.web:
         return _serve(options, Context(report=hear))
-    options.folder = newest_part(options.folder)
+    # Only the page follows later parts.
+    options.folder = shown
     for name in ("compare", "host", "port", "no_token"):
         if getattr(options, name):
             raise UsageError(f"--{name.replace('_', '-')} is for the page of --web; add --web")

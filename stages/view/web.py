@@ -53,9 +53,8 @@ class Model(Viewer[Config]):
         """
         if out is not None:
             raise UsageError("the page in the browser is not written to a file; leave out --web")
-        for folder in (newest_part(source), self.config.compare):
-            waits = folder is None or (self.config.wait and folder is not self.config.compare)
-            if not waits and not any((folder / sign).is_file() for sign in SIGNS):
+        for folder in (None if self.config.wait else newest_part(source), self.config.compare):
+            if folder is not None and not any((folder / sign).is_file() for sign in SIGNS):
                 raise UsageError(
                     f"{folder} is not a run folder; `reel3d run` prints the one it made"
                 )

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from pipeline import lifecycle
-from pipeline.atomic import replacing, replacing_folder
+from pipeline.atomic import WRITING, replacing, replacing_folder
 from pipeline.contract import Actions, Loss
 from pipeline.errors import DiskFull, OutputError
 from pipeline.storage import Snapshots
@@ -80,7 +80,7 @@ def test_a_disk_that_fails_is_one_line(tmp_path: Path, monkeypatch: pytest.Monke
         pass
 
 
-def test_no_temporary_folder_is_left_on_a_full_disk(
+def test_errors_stay_clear_without_a_usable_temporary_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", None)
@@ -144,9 +144,8 @@ def test_results_are_on_the_disk_before_they_get_their_names(
 
     def record(handle: int) -> None:
         fsync(handle)
-        if ".writing-" in os.readlink(f"/proc/self/fd/{handle}") or state(handle) == state(
-            tmp_path
-        ):
+        temporary = WRITING in os.readlink(f"/proc/self/fd/{handle}")
+        if temporary or state(handle) == state(tmp_path):
             flushed.add(state(handle))
 
     monkeypatch.setattr(os, "fsync", record)
