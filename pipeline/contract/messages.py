@@ -210,6 +210,9 @@ class Frames(SensorData):
     """Number of the shot, from 0; it rises by 1 at every scene cut."""
     overlap: int = 0
     """Number of leading frames that are also in the previous clip of the shot."""
+    ends_shot: bool = False
+    """Whether this is the last clip of a camera's connection. The next one may be long in coming,
+    so stages return what they hold for the shot. Such a clip may have no new frames."""
     adjacent: Annotated[Array | None, Spec("uint8", "T 2 h w")] = None
     """`DecodedFrame.luma(ADJACENT_WIDTH_PX)` of the frames of the source just before and after each
     one, or its own where the shot has none or a copy. None if the sampler does not provide them."""

@@ -112,9 +112,10 @@ class Model(Stage[Config]):
 
     Camera segments (kind `camera`) tile each shot and are emitted once their end is certain;
     object segments (kind `object`) overlap them; a shot (kind `shot`) is emitted when the next one
-    begins, a recognizer's actions (kind `action`) once `Recognized` has decided them. A shot with a
-    single sampled frame has no camera segment. Where too little of the image could be tracked, the
-    label is that of the neighbors or `handheld`, with a score near 0.
+    begins, a recognizer's actions (kind `action`) once `Recognized` has decided them. All end when
+    the connection to a camera does. A shot with a single sampled frame has no camera segment. Where
+    too little of the image could be tracked, the label is that of the neighbors or `handheld`, with
+    a score near 0.
     """
 
     scope = "stream"
@@ -155,6 +156,8 @@ class Model(Stage[Config]):
             if frames.pts_ns[t + 1] > shot.last_ns:
                 rows += self._take(shot, self._measure_pair(frames, motion, t, fixed))
         shot.last_ns = max(shot.last_ns, int(frames.pts_ns[-1]))
+        if frames.ends_shot:
+            rows += self._flush()
         return actions_of(rows)
 
     def finish(self) -> Actions | None:
@@ -167,11 +170,7 @@ class Model(Stage[Config]):
                     f"{self._pairs} pairs of sampled frames: camera labels are uncertain; "
                     "sample more frames a second"
                 )
-        rows = recognized_rows(self._recognized.flush())
-        shot, self._shot = self._shot, None
-        if shot is not None:
-            rows += self._end(shot, max(shot.last_ns, shot.start_ns + SINGLE_FRAME_NS))
-        return actions_of(rows)
+        return actions_of(self._flush())
 
     def snapshot(self) -> Any:
         """Return the state of the shot in progress and the counters."""
@@ -190,6 +189,14 @@ class Model(Stage[Config]):
         if state["shot"] is not None:
             self._shot = self._begin(state["shot"]["number"], state["shot"]["start_ns"])
             self._shot.restore(state["shot"])
+
+    def _flush(self) -> list[Row]:
+        """End the shot at its last frame, and return it with all remaining segments."""
+        rows = recognized_rows(self._recognized.flush())
+        shot, self._shot = self._shot, None
+        if shot is not None:
+            rows += self._end(shot, max(shot.last_ns, shot.start_ns + SINGLE_FRAME_NS))
+        return rows
 
     def _begin(self, number: int, start_ns: int) -> ShotState:
         shortest, lag = (round(s * 1e9) for s in (self.config.shortest_s, self.config.lag_s))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pipeline.contract import Actions, Scores, Stage
+from pipeline.contract import Actions, Frames, Scores, Stage
 from stages.action._recognized import Recognized, RecognizedOptions
 from stages.action._rows import actions_of, recognized_rows
 
@@ -24,9 +24,12 @@ class Model(Stage[Config]):
         super().__init__(config)
         self._recognized = Recognized(config)
 
-    def process(self, scores: Scores) -> Actions | None:
+    def process(self, scores: Scores, frames: Frames | None = None) -> Actions | None:
         """Process the scores of the next clip and return the segments that become final."""
-        return actions_of(recognized_rows(self._recognized.push(scores)))
+        segments = self._recognized.push(scores)
+        if frames is not None and frames.ends_shot:
+            segments += self._recognized.flush()
+        return actions_of(recognized_rows(segments))
 
     def finish(self) -> Actions | None:
         """Return the remaining segments."""

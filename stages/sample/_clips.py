@@ -158,16 +158,21 @@ def clips(
     frames of the previous one, so that every pair of neighbors is in some clip. Memory is bounded
     by one clip.
 
+    The frames of a camera are those of one connection, and the last clip has `ends_shot`. If the
+    clip before has taken all frames, it repeats the last one.
+
     Before a clip is yielded, `carry_over` is updated with the beginning of the next one. A restored
     `carry_over` states how many of the first frames were already in a clip.
     """
     carry_over = carry_over or CarryOver()
-    if reader.probe.kind == "camera":
+    live = reader.probe.kind == "camera"
+    if live:
         # Its clock is corrected slowly: the last frame may come slightly early.
         seconds = 0.95 * (CAMERA_CLIP_S if seconds is None else seconds)
     longest_ns = None if seconds is None else round(seconds * 1e9)
     current: list[SelectedFrame] = []
     shared = carry_over.shared
+    frame = None
     for frame in selected:
         if current and frame.shot != current[-1].shot:
             if len(current) > shared:
@@ -184,7 +189,9 @@ def clips(
             current, shared = rest, len(rest)
     if len(current) > shared:
         _update_carry_over(carry_over, [], 0)
-        yield _frames(reader, current, shared)
+        yield _frames(reader, current, shared, ends_shot=live)
+    elif live and frame is not None:
+        yield _frames(reader, [frame], 1, ends_shot=True)
 
 
 def _update_carry_over(carry_over: CarryOver, frames: list[SelectedFrame], shared: int) -> None:
@@ -192,7 +199,9 @@ def _update_carry_over(carry_over: CarryOver, frames: list[SelectedFrame], share
     carry_over.shared = shared
 
 
-def _frames(reader: Reader, current: list[SelectedFrame], shared: int) -> Frames:
+def _frames(
+    reader: Reader, current: list[SelectedFrame], shared: int, *, ends_shot: bool = False
+) -> Frames:
     depth = [k.depth for k in current if k.depth is not None]
     right = [k.right for k in current if k.right is not None]
     cameras = [k.camera for k in current]
@@ -205,6 +214,7 @@ def _frames(reader: Reader, current: list[SelectedFrame], shared: int) -> Frames
         sharpness=np.array([k.sharpness for k in current], dtype=np.float32),
         shot=current[0].shot,
         overlap=shared,
+        ends_shot=ends_shot,
         adjacent=stack_known([k.adjacent for k in current], missing=0),
         adjacent_ns=stack_known([k.adjacent_ns for k in current], missing=0),
         intrinsics=stack_known([k.intrinsics for k in current], missing=np.nan),

@@ -118,14 +118,14 @@ class FollowingSampler(ListedSampler[C]):
         """Select frames and group them into clips."""
         if reader.probe.kind != "camera":
             return super().process(reader)
-        return self._clips(reader, self._from_camera(reader))
+        return self._from_camera(reader)
 
-    def _from_camera(self, reader: Reader) -> Iterator[SelectedFrame]:
+    def _from_camera(self, reader: Reader) -> Iterator[Frames]:
         shots = ShotCounter(reader)
         for frames in contiguous_scans(reader):
             shots.after_gap()
-            for frame in self.follow(frames):
-                yield convert(frame, shot=shots.number(frame))
+            selected = (convert(one, shot=shots.number(one)) for one in self.follow(frames))
+            yield from self._clips(reader, selected)
 
 
 def nearest_rows(times_ns: npt.NDArray[Any], pts_ns: Ints) -> Ints:

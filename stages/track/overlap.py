@@ -71,6 +71,8 @@ class Model(Stage[Config]):
             ended = [track for track in self._tracks if self._ended(track, now)]
             self._tracks = [track for track in self._tracks if track not in ended]
             finished += ended
+        if frames.ends_shot:
+            finished, self._tracks = finished + self._tracks, []
         return self._message(finished)
 
     def finish(self) -> Tracks | None:

@@ -167,7 +167,8 @@ class Server:
         sequence, sent, began = 0, 0, time.monotonic()
         for turn in range(1 << 30 if options.loop else 1):
             for picture in film.pictures[options.skip if turn == 0 and faulty else 0 :]:
-                late = began + turn * film.lasts_s + picture.at_s - time.monotonic()
+                due_s = (turn * film.lasts_s + picture.at_s) / (options.speed if faulty else 1)
+                late = began + due_s - time.monotonic()
                 await asyncio.sleep(max(0.0, late))
                 if writer.is_closing():
                     return
@@ -301,6 +302,7 @@ def main() -> None:
     add("--password", default="")
     add("--auth", choices=("digest", "basic"), default="digest")
     add("--faulty", type=int, default=1, help="how many connections have the faults")
+    add("--speed", type=float, default=1.0, help="send more slowly, as a congested network does")
     add("--stall-after", type=int, metavar="PICTURES", help="then send nothing, and stay connected")
     add("--drop-after", type=int, metavar="PICTURES", help="then close the connection")
     add("--skip", type=int, default=0, metavar="PICTURES", help="begin so much later: no keyframe")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-__all__ = ["CameraClock"]
+import time
+
+__all__ = ["CameraClock", "SystemClock"]
 
 BACK_NS = 1_000_000_000
 """Backward step above which the camera's clock counts as reset, ns; less is out-of-order
@@ -17,14 +19,38 @@ SLEW = 0.01
 MISSING_STEPS = 10
 """Number of nominal frame durations above which the time between two arrivals counts, not the
 nominal duration, where a frame has no timestamp."""
+SET_NS = 2_000_000_000
+"""Smallest step of the wall clock that is noticed, ns."""
+
+
+class SystemClock:
+    """Notices when the wall clock of this machine leaves the monotonic one.
+
+    That happens when it is set, as after booting without a battery, and when the machine is
+    suspended: the monotonic clock then stands still.
+    """
+
+    def __init__(self) -> None:
+        self._offset_ns = time.time_ns() - time.monotonic_ns()
+
+    def step_ns(self) -> int:
+        """Return how far the wall clock has jumped since the last jump, ns; 0 if it has not."""
+        before_ns = time.monotonic_ns()
+        step_ns = time.time_ns() - before_ns - self._offset_ns
+        # The process may have been stopped between the two readings.
+        if abs(step_ns) < SET_NS + time.monotonic_ns() - before_ns:
+            return 0
+        self._offset_ns += step_ns
+        return step_ns
 
 
 class CameraClock:
     """Clock that counts ns since the first frame, by consistent timestamps of the camera.
 
     A frame without a timestamp advances it by the nominal frame duration, or by the locally elapsed
-    time if that is much longer. After a clock reset or a
-    reconnection it advances by the locally elapsed time, at least one frame.
+    time if that is much longer. After a clock reset it advances by the locally elapsed time, at
+    least one frame. A new connection begins at the time of its arrival, however late the last
+    frames of the one before were.
 
     The camera's clock runs faster or slower than that of this machine, by seconds a day. It is
     followed from frame to frame, and corrected slowly by the frames that arrived with the least
@@ -38,6 +64,8 @@ class CameraClock:
         self._arrived_ns = self._first_ns = 0
         self._offset_ns: int | None = None
         self._fresh = True
+        self._dated = False
+        """Whether the time of timestamp 0 is final; see `backdate`."""
         self._window_ns = 0
         """Arrival time at which the delays of the present window began."""
         self._least_delay_ns: int | None = None
@@ -50,10 +78,17 @@ class CameraClock:
         self._offset_ns = None
         self._fresh = True
 
-    def resume(self, last_ns: int, arrived_ns: int) -> None:
-        """Continue after a frame at `last_ns` that arrived then, by the clock of this machine."""
-        self._last_ns, self._arrived_ns = last_ns, arrived_ns
-        self._first_ns = arrived_ns - last_ns
+    def resume(self, last_ns: int, first_ns: int) -> None:
+        """Continue after a frame at `last_ns`; timestamp 0 was at the arrival time `first_ns`."""
+        self._last_ns, self._first_ns, self._dated = last_ns, first_ns, True
+
+    def skip(self, missed_ns: int) -> None:
+        """Count time that the arrival times leave out; the next connection begins after it."""
+        self._first_ns -= missed_ns
+
+    def time_ns(self, at_ns: int) -> int:
+        """Return the timestamp of a frame that arrives at `at_ns` without delay."""
+        return at_ns - self._first_ns
 
     @property
     def lead_ns(self) -> int:
@@ -67,7 +102,7 @@ class CameraClock:
             When timestamp 0 was, by the clock of the arrival times, ns.
         """
         self._first_ns -= self.lead_ns
-        self._least_delay_ns = None
+        self._least_delay_ns, self._dated = None, True
         return self._first_ns
 
     def place(self, said_ns: int | None, arrived_ns: int) -> int:
@@ -82,12 +117,13 @@ class CameraClock:
         if last is None:
             out, self._first_ns = 0, arrived_ns
         elif fresh:
-            out = last + max(self.step_ns, waited)
+            lead_ns = 0 if self._dated else self.lead_ns
+            out = max(last + self.step_ns, self.time_ns(arrived_ns) + lead_ns)
         elif said_ns is None or self._offset_ns is None:
             out = last + (waited if waited > MISSING_STEPS * self.step_ns else self.step_ns)
         else:
             out = said_ns + self._offset_ns
-            if out < last - BACK_NS or out > arrived_ns - self._first_ns + AHEAD_NS:
+            if out < last - BACK_NS or out > self.time_ns(arrived_ns) + AHEAD_NS:
                 out = last + max(self.step_ns, waited)
                 self._offset_ns = None
             elif out <= last:
@@ -96,7 +132,7 @@ class CameraClock:
             self._offset_ns = out - said_ns
             self._window_ns, self._least_delay_ns, self._correction_ns = arrived_ns, None, 0
         elif self._offset_ns is not None:
-            self._offset_ns += self._correct(arrived_ns - self._first_ns - out, arrived_ns)
+            self._offset_ns += self._correct(self.time_ns(arrived_ns) - out, arrived_ns)
         self._last_ns, self._arrived_ns = out, arrived_ns
         return out
 

@@ -157,8 +157,9 @@ class Connection(threading.Thread):
         slow_s = KEYFRAME_WITHIN_PICTURES * (self._pace.interval_s or 0)
         return max(KEYFRAME_WITHIN_S, min(slow_s, KEYFRAME_WITHIN_MOST_S))
 
-    def abandon(self) -> None:
-        """Stop reading; returns immediately, even if the thread is blocked."""
+    def abandon(self, trouble: Trouble | None = None) -> None:
+        """Stop reading, for a reason if given; returns at once, even if the thread is blocked."""
+        self.trouble = trouble or self.trouble
         self._abandoned = True
 
     def run(self) -> None:

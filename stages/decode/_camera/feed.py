@@ -29,7 +29,7 @@ class Passed:
     stream_s: float = 0.0
     """Time of the last frame."""
     lasted_s: float = 0.0
-    """Time since the first frame arrived."""
+    """Time since the first frame was due."""
     index: int = 0
     """Number of the next frame that was not read."""
     received: int = 0
@@ -78,8 +78,12 @@ class LiveFeed(ABC, Generic[T]):
         """Number of frames that were dropped before decoding; they have no index."""
         self.seconds = 0.0
         """Stream duration from the first to the last frame, s."""
+        self.delay_s = 0.0
+        """How much later than its timestamp the last frame has arrived, s."""
+        self.was_late = False
+        """Whether it was reported that frames arrive late."""
         self._first_at = 0.0
-        """Arrival time of the first frame (`time.monotonic`, s)."""
+        """When the first frame was due (`time.monotonic`, s)."""
         self.started_ns: int | None = None
         """When stream time 0 was, ns since 1970; None if stream time is not that of a clock."""
         self.before = Passed(at=0.0)

@@ -188,7 +188,10 @@ class LiveReader(ABC, Generic[T]):
         dropped, received = self._feed.queue.dropped - self._left, self._feed.received
         self._report()
         if dropped > WARN_DROPPED_SHARE * received:
-            self._stage.warn(f"{dropped} of {received} frames were dropped: {TOO_SLOW}")
+            why = (
+                f"late frames came all at once, or {TOO_SLOW}" if self._feed.was_late else TOO_SLOW
+            )
+            self._stage.warn(f"{dropped} of {received} frames were dropped: {why}")
 
     def _report_if_due(self) -> None:
         if self._feed.events or time.monotonic() - self._reported_at >= REPORT_EVERY_S:
@@ -214,4 +217,5 @@ class LiveReader(ABC, Generic[T]):
         self._stage.measure("lost_packets", passed.lost_packets)
         self._stage.measure("segments", feed.segments)
         self._stage.measure("reconnects", feed.reconnects)
+        self._stage.measure("arrival_delay_s", round(feed.delay_s, 3))
         self._stage.measure("stream_s", round(feed.seconds, 3))

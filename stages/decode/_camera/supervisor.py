@@ -15,10 +15,11 @@ from dataclasses import dataclass, replace
 
 from pipeline.contract import Source, Warn
 from pipeline.errors import SourceError
-from stages.decode._camera.clock import CameraClock
+from stages.decode._camera.clock import CameraClock, SystemClock
 from stages.decode._camera.connection import Connection, StreamFormat
 from stages.decode._camera.feed import LiveFeed, Passed
 from stages.decode._camera.inputs import Trouble
+from stages.decode._camera.lateness import Lateness
 from stages.decode._error_text import named
 from stages.decode._options import CameraOptions
 from stages.decode._video.decoder import Picture
@@ -40,6 +41,10 @@ MAX_HUNG_CONNECTIONS = 16
 """Number of hung connections, each holding a thread and its memory, above which reading ends."""
 MAX_REPORTED_BREAKS = 20
 """Number of disconnections reported individually; later ones are only counted."""
+TOO_LATE_S = 30.0
+"""Lasting delay of the frames from which a new connection skips those that wait, s."""
+LEAST_SKIP_S = 1.0
+"""Smallest gap after a step of the wall clock, s; setting it back and forth leaves none."""
 
 
 @dataclass(frozen=True)
@@ -69,6 +74,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._threads = threads
         self._source = source
         self._clock = CameraClock()
+        self._system_clock = SystemClock()
         self._lock = threading.Lock()
         self._jitter = random.Random()
         self._current: Connection | None = None
@@ -81,6 +87,9 @@ class ConnectionSupervisor(LiveFeed[Received]):
         """Whether it was reported that decoding cannot keep up."""
         self._lossy = False
         """Whether it was reported that data arrives damaged."""
+        self._lateness = Lateness()
+        self._set_back_s = 0.0
+        """How far the wall clock is behind the one that times in UTC follow, s."""
         self._patient = False
         """Whether the camera takes longer to answer than it may be silent."""
 
@@ -88,8 +97,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
         """Continue the timestamps as well; frames that waited in the other process are lost."""
         waited = passed.received - passed.processed - passed.dropped - passed.failed
         super().resume(replace(passed, failed=passed.failed + waited))
-        away_ns = round(1e9 * passed.ago_s)
-        self._clock.resume(round(1e9 * passed.stream_s), time.monotonic_ns() - away_ns)
+        self._clock.resume(round(1e9 * passed.stream_s), round(1e9 * self._first_at))
         self._last_at = time.monotonic() - passed.ago_s
 
     def date_start(self) -> int:
@@ -104,7 +112,9 @@ class ConnectionSupervisor(LiveFeed[Received]):
                 if self._stop.wait(BURST_LOOK_S) or self._clock.lead_ns - lead_ns < JITTER_NS:
                     break
             with self._lock:
-                self.started_ns = self._clock.backdate() + time.time_ns() - time.monotonic_ns()
+                first_ns = self._clock.backdate()
+                self._first_at = first_ns / 1e9
+                self.started_ns = first_ns + time.time_ns() - time.monotonic_ns()
         return self.started_ns
 
     def close(self) -> None:
@@ -120,10 +130,13 @@ class ConnectionSupervisor(LiveFeed[Received]):
         with self._lock:
             if connection is not self._current or self.finished:
                 return
+            if self._follow_system_clock(connection):
+                return
             if self._delivering is not connection:
                 self._delivering = connection
-                self._begin_segment(connection)
+                self._begin_segment(connection, now_ns)
             pts_ns = self._clock.place(camera_ns, now_ns)
+            self._check_delay(connection, (self._clock.time_ns(now_ns) - pts_ns) / 1e9)
             index, self.received = self.received, self.received + 1
             if self._too_fast(pts_ns):
                 self.skipped += 1
@@ -135,7 +148,52 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self.queue.put(placed, sum(plane.buffer_size for plane in picture.frame.planes))
         self.first_received.set()
 
-    def _begin_segment(self, connection: Connection) -> None:
+    def _follow_system_clock(self, connection: Connection) -> bool:
+        """Keep stream time with the wall clock; return whether that has ended the connection."""
+        step_s = self._system_clock.step_ns() / 1e9
+        if not step_s or self.started_ns is None:
+            return False
+        if step_s < 0:
+            self._report(
+                f"the clock of this machine was set back by {-step_s:.0f} s; times in UTC keep "
+                "following the earlier clock"
+            )
+        ahead_s = step_s - self._set_back_s
+        self._set_back_s = max(0.0, -ahead_s)
+        if ahead_s < LEAST_SKIP_S:
+            return False
+        self._report(
+            f"this machine was suspended for {ahead_s:.0f} s, or its clock was set forward; the "
+            "recording has a gap of that length"
+        )
+        self._clock.skip(round(1e9 * ahead_s))
+        self._first_at -= ahead_s
+        if connection is not self._delivering:
+            return False
+        self._give_up(connection, "the time has jumped")
+        return True
+
+    def _check_delay(self, connection: Connection, delay_s: float) -> None:
+        """Report frames that keep arriving late, and replace a connection that is far behind."""
+        self.delay_s = max(0.0, delay_s)
+        if not self._lateness.lasts(delay_s, time.monotonic()):
+            return
+        if not self.was_late:
+            self.was_late = True
+            self._report(
+                f"frames arrive {delay_s:.0f} s late, and so do events: the network is too slow "
+                "for the stream, or the camera's clock is; choose a lower bit rate or a smaller "
+                "stream"
+            )
+        if delay_s >= TOO_LATE_S:
+            self._give_up(connection, f"its frames were {delay_s:.0f} s late")
+
+    def _give_up(self, connection: Connection, why: str) -> None:
+        """End a connection that still delivers frames; the lock must be held."""
+        self._current = None
+        connection.abandon(Trouble(why))
+
+    def _begin_segment(self, connection: Connection, now_ns: int) -> None:
         self._clock.begin()
         if connection.stream is not None and connection.stream.fps:
             self._clock.step_ns = round(1e9 / connection.stream.fps)
@@ -144,7 +202,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             self._first_at = time.monotonic()
         else:
             self.reconnects += 1
-            away_s = time.monotonic() - self._last_at
+            away_s = max(0.0, self._clock.time_ns(now_ns) / 1e9 - self.seconds)
             if self._breaks <= MAX_REPORTED_BREAKS:
                 self._report(f"the camera was back after {away_s:.1f} s")
         self.segments += 1

@@ -90,6 +90,19 @@ def clips_in(out: Path) -> list[Any]:
 
 
 @pytest.mark.slow
+def test_the_last_events_come_although_the_camera_never_returns(film: Path, tmp_path: Path) -> None:
+    events = tmp_path / "out" / "events.jsonl"
+    with (
+        Loopback(film, loop=True) as server,
+        command(tmp_path, "watch", server.url(), "--out", "out", *UNDERSTAND) as process,
+    ):
+        until(lambda: events.is_file() and events.read_text().strip(), process)
+        assert '"shot"' not in events.read_text()
+        server.kill()
+        until(lambda: '"shot"' in events.read_text(), process, limit_s=60)
+
+
+@pytest.mark.slow
 def test_a_camera_from_start_to_end(film: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     logins = tmp_path / "logins"

@@ -5,7 +5,6 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime
 from fractions import Fraction
 from itertools import pairwise
 from pathlib import Path
@@ -17,7 +16,6 @@ import pytest
 
 from pipeline.errors import SourceError
 from stages.decode._camera import backlog, connection
-from stages.decode._camera.clock import CameraClock
 from stages.decode._camera.connection import Connection
 from stages.decode._camera.drop_oldest import DropOldest
 from stages.decode._video.decoder import PictureDecoder
@@ -26,8 +24,6 @@ from tests.support.cameras import connect, figures, message, segments
 from tests.support.joined import Part, display_orientation, write_joined
 from tests.support.media import Reported, number_of, numbered, write_video
 from tests.support.rtsp_server import Loopback
-
-STEP = 33_333_333
 
 
 @pytest.fixture(scope="module")
@@ -41,83 +37,6 @@ def film(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def server(film: Path) -> Iterator[Loopback]:
     with Loopback(film, loop=True) as running:
         yield running
-
-
-# The clock
-
-
-def test_the_clock_fills_in_what_the_camera_does_not_say() -> None:
-    clock = CameraClock(STEP)
-    says = [None, None, -STEP, 0, STEP]
-    times = [clock.place(said, n * STEP) for n, said in enumerate(says)]
-    assert times == [n * STEP for n in range(5)]
-    assert clock.place(None, 5 * 10**9) == 5 * 10**9, "a camera may be slower than it says"
-
-
-@pytest.mark.parametrize(("speed", "early_s"), [(1.001, 0), (0.999, 0), (1, 2)])
-def test_a_clock_that_drifts_stays_with_that_of_this_machine(speed: float, early_s: float) -> None:
-    """For an hour, with up to 0.2 s of delay; or after a burst of the last 2 s at the start."""
-    delays = np.random.default_rng(1).uniform(0, 0.2e9, 90_000)
-    clock, times, late = CameraClock(STEP), list[int](), list[int]()
-    for n, delay in enumerate(delays):
-        taken = n * STEP - round(early_s * 1e9)
-        arrived = max(taken, 0) + int(delay)
-        times.append(clock.place(round(n * STEP * speed), arrived))
-        late.append(taken - times[-1])
-    steps = np.diff(times)
-    assert np.abs(steps / (STEP * speed) - 1).max() < 0.011
-    # Of ten minutes in, and of the last minute.
-    assert max(abs(late[15_000]), *np.abs(late[-1500:])) < 0.25e9
-
-
-def test_first_frames_that_were_held_back_are_no_drift() -> None:
-    clock, zero = CameraClock(STEP), 10**12
-    times = [clock.place(n * STEP, zero + max(n, 30) * STEP) for n in range(35)]
-    assert clock.backdate() == zero
-    times += [clock.place(n * STEP, zero + n * STEP) for n in range(35, 4000)]
-    assert times == [n * STEP for n in range(4000)]
-
-
-def test_a_stream_starts_when_its_first_picture_was_sent(film: Path) -> None:
-    with Loopback(film) as server:
-        reader = connect(server.url())
-        reader.close()
-        assert server.process is not None
-        assert server.process.stdout is not None
-        sent_at = float(server.process.stdout.readline().split()[-1])
-    assert reader.probe.started_at is not None
-    # The parser and the B-frames hold three pictures back; the first one arrives after a second.
-    assert -0.1 < datetime.fromisoformat(reader.probe.started_at).timestamp() - sent_at < 0.5
-
-
-@pytest.mark.parametrize("jump_s", [-3600, 7200])
-def test_a_clock_that_is_set_leaves_no_mark(jump_s: int) -> None:
-    clock = CameraClock(STEP)
-    says = [n * STEP + (jump_s * 10**9 if n > 5 else 0) for n in range(10)]
-    times = [clock.place(said, n * STEP) for n, said in enumerate(says)]
-    assert times == [n * STEP for n in range(10)]
-
-
-def test_a_new_connection_goes_on_by_the_time_that_passed() -> None:
-    clock = CameraClock(STEP)
-    assert [clock.place(10**15, 0), clock.place(10**15 + STEP, STEP)] == [0, STEP]
-    clock.begin()
-    assert clock.place(5, 4 * 10**9) == 4 * 10**9
-    assert clock.place(5 + STEP, 4 * 10**9 + 1) == 4 * 10**9 + STEP
-
-
-def test_times_rise_strictly_whatever_comes() -> None:
-    random = np.random.default_rng(0)
-    clock, arrived, times = CameraClock(STEP), 0, list[int]()
-    for _ in range(3000):
-        arrived += int(random.integers(0, 10**8))
-        said = int(random.normal(arrived, 10 ** random.integers(1, 13)))
-        if random.random() < 0.02:
-            clock.begin()
-        times.append(clock.place(None if random.random() < 0.2 else said, arrived))
-    assert min(b - a for a, b in pairwise(times)) > 0
-    # It cannot run far ahead of the time that passed here, of 150 s.
-    assert times[-1] < arrived + 30e9
 
 
 # The edge

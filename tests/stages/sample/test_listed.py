@@ -172,7 +172,21 @@ def test_a_camera_is_sampled_as_a_file_is() -> None:
     for model, options in (("fps", {"fps": 5}), ("fps", {"fps": 40}), ("dense", {"stride": 3})):
         file = sample(FakeReader(times), model, **options)
         camera = sample(FakeCamera(times), model, clip_s=1e3, **options)
-        assert [clip.clip for clip in camera] == [clip.clip for clip in file]
+        new = [clip.clip for clip in camera if len(clip.index) > clip.overlap]
+        assert new == [clip.clip for clip in file]
+        assert not any(clip.ends_shot for clip in file)
+
+
+@pytest.mark.parametrize("model", ["adaptive", "fps", "dense"])
+def test_the_last_clip_of_a_connection_is_marked_and_does_not_wait_for_the_next(model: str) -> None:
+    repeated = 0
+    for count in range(10, 22):
+        reader = FakeCamera(np.arange(40) / 5, breaks=[count])
+        stage = find("sample", model)(options_of("sample", model)())
+        last = next(clip for clip in stage.process(reader) if clip.ends_shot)
+        assert last.index[-1] == reader.asked[-1] == count - 1
+        repeated += len(last.index) == last.overlap
+    assert repeated
 
 
 @pytest.mark.parametrize("model", ["adaptive", "fps", "dense"])

@@ -1,0 +1,212 @@
+"""The time of a camera's frames: its clock, that of this machine, and the way between."""
+
+import time
+from contextlib import closing
+from datetime import datetime
+from itertools import islice, pairwise
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from pipeline.contract import Metric
+from stages.decode._camera.clock import CameraClock
+from stages.decode._camera.lateness import Lateness
+from stages.decode._camera.reader import CameraReader
+from tests.support.cameras import connect, figures
+from tests.support.media import Reported, numbered, write_video
+from tests.support.rtsp_server import Loopback
+
+STEP = 33_333_333
+
+
+@pytest.fixture(scope="module")
+def film(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Three seconds of numbered pictures at 30 fps, a keyframe a second, with B-frames."""
+    path = tmp_path_factory.mktemp("rtsp") / "numbered.mp4"
+    return write_video(path, map(numbered, range(90)), options={"g": "30", "bf": "2"})
+
+
+def age_s(reader: CameraReader) -> float:
+    """Read half a second of a connection; return how old its newest frame is by its time in UTC."""
+    assert reader.probe.started_at is not None
+    started_s = datetime.fromisoformat(reader.probe.started_at).timestamp()
+    frames = islice(reader.scan(), 15)
+    return min(time.time_ns() / 1e9 - started_s - frame.pts_ns / 1e9 for frame in frames)
+
+
+def set_clock(monkeypatch: pytest.MonkeyPatch, by_s: int) -> None:
+    """Move the wall clock, but not the monotonic one."""
+    before = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: before() + by_s * 10**9)
+
+
+def test_the_clock_fills_in_what_the_camera_does_not_say() -> None:
+    clock = CameraClock(STEP)
+    says = [None, None, -STEP, 0, STEP]
+    times = [clock.place(said, n * STEP) for n, said in enumerate(says)]
+    assert times == [n * STEP for n in range(5)]
+    assert clock.place(None, 5 * 10**9) == 5 * 10**9, "a camera may be slower than it says"
+
+
+@pytest.mark.parametrize(("speed", "early_s"), [(1.001, 0), (0.999, 0), (1, 2)])
+def test_a_clock_that_drifts_stays_with_that_of_this_machine(speed: float, early_s: float) -> None:
+    """For an hour, with up to 0.2 s of delay; or after a burst of the last 2 s at the start."""
+    delays = np.random.default_rng(1).uniform(0, 0.2e9, 90_000)
+    clock, times, late = CameraClock(STEP), list[int](), list[int]()
+    for n, delay in enumerate(delays):
+        taken = n * STEP - round(early_s * 1e9)
+        arrived = max(taken, 0) + int(delay)
+        times.append(clock.place(round(n * STEP * speed), arrived))
+        late.append(taken - times[-1])
+    steps = np.diff(times)
+    assert np.abs(steps / (STEP * speed) - 1).max() < 0.011
+    # Of ten minutes in, and of the last minute.
+    assert max(abs(late[15_000]), *np.abs(late[-1500:])) < 0.25e9
+
+
+def test_first_frames_that_were_held_back_are_no_drift() -> None:
+    clock, zero = CameraClock(STEP), 10**12
+    times = [clock.place(n * STEP, zero + max(n, 30) * STEP) for n in range(35)]
+    assert clock.backdate() == zero
+    times += [clock.place(n * STEP, zero + n * STEP) for n in range(35, 4000)]
+    assert times == [n * STEP for n in range(4000)]
+
+
+def test_a_stream_starts_when_its_first_picture_was_sent(film: Path) -> None:
+    with Loopback(film) as server:
+        reader = connect(server.url())
+        reader.close()
+        assert server.process is not None
+        assert server.process.stdout is not None
+        sent_at = float(server.process.stdout.readline().split()[-1])
+    assert reader.probe.started_at is not None
+    # The parser and the B-frames hold three pictures back; the first one arrives after a second.
+    assert -0.1 < datetime.fromisoformat(reader.probe.started_at).timestamp() - sent_at < 0.5
+
+
+@pytest.mark.parametrize("jump_s", [-3600, 7200])
+def test_a_clock_that_is_set_leaves_no_mark(jump_s: int) -> None:
+    clock = CameraClock(STEP)
+    says = [n * STEP + (jump_s * 10**9 if n > 5 else 0) for n in range(10)]
+    times = [clock.place(said, n * STEP) for n, said in enumerate(says)]
+    assert times == [n * STEP for n in range(10)]
+
+
+def test_a_new_connection_goes_on_by_the_time_that_passed() -> None:
+    clock = CameraClock(STEP)
+    assert [clock.place(10**15, 0), clock.place(10**15 + STEP, STEP)] == [0, STEP]
+    clock.begin()
+    assert clock.place(5, 4 * 10**9) == 4 * 10**9
+    assert clock.place(5 + STEP, 4 * 10**9 + 1) == 4 * 10**9 + STEP
+
+
+def test_times_rise_strictly_whatever_comes() -> None:
+    random = np.random.default_rng(0)
+    clock, arrived, times = CameraClock(STEP), 0, list[int]()
+    for _ in range(3000):
+        arrived += int(random.integers(0, 10**8))
+        said = int(random.normal(arrived, 10 ** random.integers(1, 13)))
+        if random.random() < 0.02:
+            clock.begin()
+        times.append(clock.place(None if random.random() < 0.2 else said, arrived))
+    assert min(b - a for a, b in pairwise(times)) > 0
+    # It cannot run far ahead of the time that passed here, of 150 s.
+    assert times[-1] < arrived + 30e9
+
+
+def test_a_new_connection_does_not_inherit_the_delay_of_the_last_one() -> None:
+    clock = CameraClock(STEP)
+    assert [clock.place(0, 0), clock.place(STEP, 9 * 10**9)] == [0, STEP]
+    clock.begin()
+    assert clock.place(0, 10 * 10**9) == 10 * 10**9
+
+
+def test_connections_that_begin_with_old_frames_do_not_add_up() -> None:
+    """Each sends its last second at once, and then nothing for two."""
+    clock, firsts = CameraClock(STEP), list[int]()
+    for turn in range(5):
+        clock.begin()
+        firsts += [clock.place(n * STEP, 60 * turn * STEP) for n in range(31)][:1]
+        if not turn:
+            assert clock.backdate() == -30 * STEP
+    assert firsts[1:] == [(30 + 60 * turn) * STEP for turn in range(1, 5)]
+
+
+@pytest.mark.slow
+def test_times_are_right_after_a_camera_fell_silent(film: Path) -> None:
+    """FFmpeg returns the last picture only when its read times out."""
+    reported = Reported()
+    with (
+        Loopback(film, loop=True, stall_after=50) as server,
+        closing(connect(server.url(), reported, read_s=3)) as reader,
+    ):
+        assert len(list(reader.scan())) == 50
+        assert abs(age_s(reader)) < 1.5
+    assert float(reported.warnings[1].split()[-2]) >= 3, "how long it was away"
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "per_s", "lasts"),
+    [(0, 0.4, True), (8, 0, True), (4, 0, False), (20, -0.5, False), (20, -0.1, True)],
+)
+def test_a_delay_lasts_unless_it_is_small_or_falls(
+    delay_s: float, per_s: float, lasts: bool
+) -> None:
+    lateness, times = Lateness(), np.arange(0, 20, 0.1).tolist()
+    assert any(lateness.lasts(delay_s + per_s * at_s, at_s) for at_s in times) == lasts
+
+
+@pytest.mark.slow
+def test_a_network_that_is_too_slow_is_reported_and_its_delay_bounded(
+    film: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stages.decode._camera.lateness.LATE_S", 1.5)
+    monkeypatch.setattr("stages.decode._camera.lateness.WINDOW_S", 0.5)
+    monkeypatch.setattr("stages.decode._camera.supervisor.TOO_LATE_S", 3.0)
+    reported = Reported()
+    with (
+        Loopback(film, loop=True, speed=0.4) as server,
+        closing(connect(server.url(), reported, for_s=20, read_s=5)) as reader,
+    ):
+        assert list(reader.scan())
+        assert abs(age_s(reader)) < 1.5
+    late, lost, _ = reported.warnings
+    assert "s late, and so do events: the network is too slow for the stream" in late
+    assert "its frames were" in lost
+    metrics = [event for event in reported.events if isinstance(event, Metric)]
+    assert max(one.value for one in metrics if one.name == "arrival_delay_s") >= 1.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("connected", [True, False])
+def test_times_are_right_after_this_machine_was_suspended(
+    film: Path, monkeypatch: pytest.MonkeyPatch, connected: bool
+) -> None:
+    reported = Reported()
+    with Loopback(film, loop=True) as server, closing(connect(server.url(), reported)) as reader:
+        frames = reader.scan()
+        if not connected:
+            server.tell("down")
+            list(frames)
+        set_clock(monkeypatch, 3600)
+        if not connected:
+            server.tell("up")
+        assert all(frame.pts_ns < 60e9 for frame in islice(frames, 300))
+        assert abs(age_s(reader)) < 1.5
+    assert sum("suspended for 3600 s" in text for text in reported.warnings) == 1
+    assert figures(reported)["reconnects"] == 1
+
+
+@pytest.mark.slow
+def test_a_wall_clock_that_is_set_back_is_reported(
+    film: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reported = Reported()
+    with Loopback(film, loop=True) as server, closing(connect(server.url(), reported)) as reader:
+        frames = reader.scan()
+        for by_s in (-3600, 3600):
+            set_clock(monkeypatch, by_s)
+            assert len(list(islice(frames, 60))) == 60, "the connection stays"
+    (warning,) = reported.warnings
+    assert "the clock of this machine was set back by 3600 s" in warning
