@@ -37,8 +37,10 @@ metadata:
   name: reel3d
 spec:
   submissionMode: K8sJobMode
+  # By default, a stage uses as many threads as the head has cores; the workers have more.
   entrypoint: >-
     reel3d run /sources/film.mp4 --out /runs/film --resume --runner cluster --address auto
+    run.threads=8
   # A job that ran once may have been cut short: the next one goes on where it was.
   backoffLimit: 2
   shutdownAfterJobFinishes: true

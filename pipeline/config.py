@@ -31,6 +31,7 @@ from pipeline.errors import (
     UsageError,
     did_you_mean,
 )
+from pipeline.machine import cpu_count
 from pipeline.sources import IMAGE_SUFFIXES, is_camera
 
 __all__ = [
@@ -52,16 +53,12 @@ Tree = dict[str, Any]
 AnyOptions = TypeVar("AnyOptions", bound=Options)
 
 
-def _cores() -> int:
-    return len(os.sched_getaffinity(0))
-
-
 class RunOptions(Options):
     """Options of the whole run."""
 
     seed: int = Field(0, ge=0, description="every random choice derives from it")
     threads: int = Field(
-        default_factory=_cores, ge=1, le=1024, description="threads a stage may use"
+        default_factory=cpu_count, ge=1, le=1024, description="threads a stage may use"
     )
     prefetch: int = Field(2, ge=1, le=64, description="clips that may wait between two stages")
     deadline_s: float = Field(

@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pipeline.errors import OutputError
+from pipeline.machine import exhausted
 from pipeline.native_threads import SETTINGS
 from pipeline.signals import start_child
 
@@ -77,10 +78,8 @@ def _start(modules: tuple[str, ...]) -> WorkerProcess:
     try:
         log, name = tempfile.mkstemp()
     except OSError as error:
-        raise OutputError(
-            f"cannot write a temporary file ({error.strerror}); free some space, or let TMPDIR "
-            "name another folder"
-        ) from error
+        advice = exhausted(error) or "free some space, or let TMPDIR name another folder"
+        raise OutputError(f"cannot write a temporary file ({error.strerror}); {advice}") from error
     os.unlink(name)
     ours, theirs = socket.socketpair()
     stopper, stopped = socket.socketpair()

@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 
 ROOMS = (
     ("errors",),
-    ("version", "atomic", "native_threads", "shared_memory", "signals"),
+    ("version", "atomic", "machine", "native_threads", "shared_memory", "signals"),
     ("worker_process",),
     ("weights",),
     ("contract",),
@@ -38,7 +38,7 @@ ROOMS = (
 LIBRARIES = ("_kernels", "_geometry", "_networks", "_gaussians", "_formats", "_rendering", "_pages")
 """Of `stages/`, from the bottom up; every step stands above all of them."""
 
-OPEN_TO_STAGES = ("contract", "weights", "errors", "atomic", "shared_memory")
+OPEN_TO_STAGES = ("contract", "weights", "errors", "atomic", "machine", "shared_memory")
 """All that a stage may import of `pipeline/`."""
 
 WAY_OF_A_PICTURE = (("_bitstream", "_datasets"), ("_video", "_images"), ("_file", "_camera"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,6 +12,7 @@ from pipeline.contract import Artifact, Context, Event, Loss, Message, Places
 from pipeline.contract.places import context_of_place
 from pipeline.contract.stage import Ports, find, ports
 from pipeline.errors import PartNotMade, UsageError
+from pipeline.machine import cpu_count
 from pipeline.storage import RunFolder
 from pipeline.worker import process_once, process_places
 
@@ -85,7 +85,7 @@ def _write(
 
     folder.clear_scratch(choice.name)
     context = Context(
-        threads=len(os.sched_getaffinity(0)),
+        threads=cpu_count(),
         folder=folder.path,
         scratch=folder.scratch(choice.name),
         report=hear,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import threading
@@ -18,17 +19,23 @@ from pipeline.contract import Source
 from pipeline.errors import Reel3dError, SourceError, UsageError
 from pipeline.lifecycle import RunResult
 from pipeline.lifecycle import run as run_here
+from pipeline.machine import memory
 from pipeline.sources import check_scheme, mask, plain_path
 from pipeline.storage import STATE, clean_name, free_folder
 from pipeline.telemetry import ProgressListener
 
 __all__ = ["Launch", "Outcome", "make_source", "run", "run_all"]
 
+log = logging.getLogger(__name__)
+
 Outcome = Run | Reel3dError
 """Result of running one source."""
 
 RUNS = Path("runs")
 """Default parent of run folders."""
+LEAST_BYTES = 2_000_000_000
+"""Memory below which a reconstruction is warned of. At 640x360, a camera needs 1 GB with the local
+runner and 2 GB with the cluster runner; a process that the system ends cannot report why."""
 
 
 class Launch:
@@ -113,11 +120,22 @@ class Launch:
             The run, or the error of an unusable source while the others continue. If there is only
             one source, its error is raised.
         """
+        self._check_memory()
         outcomes = self._together(display) if self.runner == "cluster" else self._in_turn(display)
         for outcome in outcomes:
             if isinstance(outcome, Reel3dError) and len(self.sources) == 1:
                 raise outcome
             yield outcome
+
+    def _check_memory(self) -> None:
+        total_bytes = memory().total_bytes
+        place = any(one.step == "pose" for config in self.configs for one in config.choices)
+        if place and self._address is None and total_bytes < LEAST_BYTES:
+            log.warning(
+                "only %.1f GB of memory may be used here, and the system may end the run without a "
+                "message; allow 3 GB, or use --preset understand",
+                total_bytes / 1e9,
+            )
 
     def _in_turn(self, display: Display) -> Iterator[Outcome]:
         for source, config in zip(self.sources, self.configs, strict=True):

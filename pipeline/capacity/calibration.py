@@ -7,7 +7,6 @@ sampler selects, and so the cost of a second of video, depends on its content.
 
 from __future__ import annotations
 
-import os
 import platform
 import resource
 import subprocess
@@ -31,6 +30,7 @@ from pipeline.capacity.profiler import Profile, StageProfile, profile_run
 from pipeline.config import RunConfig
 from pipeline.contract import Probe
 from pipeline.errors import UsageError
+from pipeline.machine import cpu_count
 
 __all__ = ["costs_of", "make_film", "measure"]
 
@@ -217,4 +217,4 @@ def _child_s(words: list[str]) -> float:
 
 
 def _machine() -> str:
-    return f"{platform.machine()}, {len(os.sched_getaffinity(0))} cores, {platform.system()}"
+    return f"{platform.machine()}, {cpu_count()} cores, {platform.system()}"

@@ -15,6 +15,7 @@ from pipeline.atomic import write_text
 from pipeline.capacity.cost_model import Costs
 from pipeline.config import RunConfig
 from pipeline.errors import OutputError
+from pipeline.machine import cpu_count
 from pipeline.version import version
 
 __all__ = ["kept_costs"]
@@ -52,7 +53,7 @@ def kept_costs(
         (width, height, fps),
         [str(film.resolve()), film.stat().st_mtime_ns] if film else None,
         version(),
-        [platform.machine(), len(os.sched_getaffinity(0))],
+        [platform.machine(), cpu_count()],
     ]
     key = hashlib.sha256(json.dumps(about, sort_keys=True).encode()).hexdigest()[:10]
     root = os.environ.get("REEL3D_CACHE", "")

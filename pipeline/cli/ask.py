@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,7 @@ from pipeline.contract import Context, Event, Warn
 from pipeline.contract.chat import find_chat
 from pipeline.contract.stage import CHAT
 from pipeline.errors import UsageError
+from pipeline.machine import cpu_count
 from pipeline.search import so_far
 
 __all__ = ["add_ask"]
@@ -73,7 +73,7 @@ def _ask(options: argparse.Namespace, console: Console) -> int:
             console.print(f"[yellow]![/] {escape(event.text)}", soft_wrap=True)
 
     choice = alone(CHAT, "transformers", overrides)
-    context = Context(threads=len(os.sched_getaffinity(0)), report=hear)
+    context = Context(threads=cpu_count(), report=hear)
     model = find_chat(choice.model)(choice.options, context)
     run = open_run(options.folder, or_running=True)
     for note in so_far([run]):

@@ -19,13 +19,13 @@ from importlib.util import cache_from_source, find_spec
 from pathlib import Path
 from typing import Literal
 
-import psutil
 from rich.console import Console
 from rich.markup import escape
 
 from pipeline.chain import ORDER
 from pipeline.contract.stage import models
 from pipeline.errors import SYSTEM_PACKAGES
+from pipeline.machine import cpu_count, memory
 
 __all__ = ["Finding", "examine"]
 
@@ -79,7 +79,7 @@ def examine(*, imports: bool = False) -> list[Finding]:
     looks = [_python, _bytecode, _kernels, _machine, _disk]
     looks += [functools.partial(_libraries, imports=imports), _codecs, _display]
     looks += [_drawn if imports else _vulkan, _gpu]
-    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ThreadPoolExecutor(cpu_count()) as pool:
         found = list(pool.map(lambda look: look(), looks))
     findings = [one for some in found for one in (some if isinstance(some, list) else [some])]
     findings += [Finding(f"models: {step}", "ok", ", ".join(models(step))) for step in ORDER]
@@ -133,14 +133,13 @@ def _origin(name: str) -> Path | None:
 
 
 def _machine() -> Finding:
-    memory = psutil.virtual_memory()
-    enough = memory.available > 3e9
+    total, available = memory()
+    enough = available > 3e9
     return Finding(
         "machine",
         "ok" if enough else "missing",
-        f"{len(os.sched_getaffinity(0))} cores, {memory.total / 1e9:.0f} GB memory, "
-        f"{memory.available / 1e9:.0f} GB free",
-        "" if enough else "a run may need 3 GB; close other programs or lower decode.max_side",
+        f"{cpu_count()} cores, {total / 1e9:.1f} GB memory, {available / 1e9:.1f} GB free",
+        "" if enough else "a run may need 3 GB; free or allow more, or lower decode.max_side",
     )
 
 

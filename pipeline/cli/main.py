@@ -28,6 +28,7 @@ from pipeline.cli.shared_options import add_license_option, add_log_options, add
 from pipeline.cli.standard_streams import discard
 from pipeline.config import presets
 from pipeline.errors import Reel3dError, UsageError
+from pipeline.machine import exhausted
 from pipeline.renamed import check_flag
 from pipeline.telemetry import LogSettings, configure
 from pipeline.version import version
@@ -70,7 +71,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # The reader of the output has exited; a second failure on flushing would only confuse.
         discard(sys.stdout)
         return 0
-    except Exception:
+    except Exception as error:
+        if limit := exhausted(error):
+            console.print(f"[bold red]reel3d:[/] {limit}", soft_wrap=True)
+            return UsageError.exit_code
         console.print(escape(traceback.format_exc()), soft_wrap=True)
         console.print(f"[bold red]reel3d {version()}: this is a bug[/]; please report the above")
         return 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from rich.markup import escape
 from pipeline.contract import Context, Event, Progress, Warn
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
+from pipeline.machine import cpu_count
 from pipeline.telemetry.progress_bar import ProgressBars
 
 __all__ = ["write_viewer_file"]
@@ -31,6 +31,6 @@ def write_viewer_file(
             elif isinstance(event, Warn):
                 console.print(f"[yellow]![/] {escape(event.text)}", soft_wrap=True)
 
-        context = Context(threads=len(os.sched_getaffinity(0)), report=hear)
+        context = Context(threads=cpu_count(), report=hear)
         find_viewer(viewer)(config, context).show(source, out)
     print(out)

@@ -24,6 +24,7 @@ from pipeline.cluster.ray_internals import (
     silent_daemons,
 )
 from pipeline.errors import UsageError
+from pipeline.machine import cpu_count, memory
 
 __all__ = ["line_of", "own", "own_signals", "start_ray"]
 
@@ -63,7 +64,7 @@ def own(cores: int | None, store_bytes: int | None) -> Generator[None]:
         try:
             with loopback(True), silent_daemons(), only_what_is_needed():
                 start_ray(
-                    num_cpus=cores or len(os.sched_getaffinity(0)),
+                    num_cpus=cores or cpu_count(),
                     object_store_memory=store_bytes or _store_bytes(),
                     _temp_dir=str(folder),
                     _system_config=SETTINGS,
@@ -146,8 +147,6 @@ def line_of(error: Exception) -> str:
 
 
 def _store_bytes() -> int:
-    import psutil
-
-    free = psutil.virtual_memory().available
+    free = memory().available_bytes
     shared = shutil.disk_usage("/dev/shm").free if Path("/dev/shm").is_dir() else free
     return int(min(OWN_STORE_SHARE * free, 0.9 * shared, MOST_STORE_BYTES))

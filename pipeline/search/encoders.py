@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -14,6 +13,7 @@ from pipeline.contract import Context, Encoder, Event, Query, Warn
 from pipeline.contract.encoder import find_encoder
 from pipeline.contract.stage import options_of
 from pipeline.errors import UsageError
+from pipeline.machine import cpu_count
 
 __all__ = ["Encoders", "Question"]
 
@@ -60,7 +60,7 @@ class Encoders:
             given = {"checkpoint": model[1]} if model[1] else {}
             encoder = find_encoder(name, options_of("embed", name).model_validate(given))
             encoder.fetch()
-            encoder.open(Context(threads=len(os.sched_getaffinity(0)), report=self._hear))
+            encoder.open(Context(threads=cpu_count(), report=self._hear))
             self._open[model] = encoder
         return self._open[model]
 

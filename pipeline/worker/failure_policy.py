@@ -51,7 +51,8 @@ def judge_stage(failure: Failure, stage: str, *, one_clip: bool) -> Verdict:
     """
     known = NAMED.get(failure.kind)
     if known is None:
-        why = f"a bug in {stage}: {one_line(failure)}; errors.jsonl holds the traceback"
+        bug = f"a bug in {stage}: {one_line(failure)}; errors.jsonl holds the traceback"
+        why = failure.limit or bug
         if failure.kind == "FileNotFoundError" and f"{STATE}/scratch/" in failure.text:
             why = "its working files are gone; do not delete or move a run folder that is in use"
         costs = "clip" if one_clip else "stage"
@@ -71,7 +72,7 @@ def judge_source(failure: Failure, shown: str, clips: int) -> Reel3dError | Loss
         clips: Number of clips decoded before.
     """
     known = NAMED.get(failure.kind)
-    text = failure.text if known else one_line(failure)
+    text = failure.text if known else failure.limit or one_line(failure)
     if known is not None and issubclass(known, OutputError):
         return known(failure.text)
     if known is not None and not clips and not issubclass(known, WorkerDied):

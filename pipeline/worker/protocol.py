@@ -26,6 +26,7 @@ from typing import Any
 
 from pipeline.atomic import write_text
 from pipeline.contract import Event, Probe, Source
+from pipeline.machine import exhausted
 from pipeline.storage import RunFolder
 from pipeline.telemetry import Meter
 from pipeline.worker.clip_metadata import ClipMetadata
@@ -116,12 +117,15 @@ class Failure:
     text: str
     detail: str = ""
     """Traceback."""
+    limit: str = ""
+    """Limit of the machine that caused it, with advice; empty if none did."""
 
     @classmethod
     def of(cls, error: BaseException) -> Failure:
         """Describe an exception that is being handled."""
         text = str(error) or "no reason given"
-        return cls(kind=type(error).__name__, text=text, detail=traceback.format_exc())
+        detail = traceback.format_exc()
+        return cls(kind=type(error).__name__, text=text, detail=detail, limit=exhausted(error))
 
 
 # Requests -----------------------------------------------------------------------------------------

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
-import psutil
 
+from pipeline.machine import memory
 from stages._gaussians.kernels import ThreadPool, kernel
 from stages._gaussians.projection import ALPHA_MIN
 
@@ -189,7 +189,7 @@ def _check_memory(intersections: int) -> None:
     """Raise MemoryError before an allocation that would get the process killed."""
     if intersections < MANY:
         return
-    needed, free = intersections * BYTES_EACH, psutil.virtual_memory().available
+    needed, free = intersections * BYTES_EACH, memory().available_bytes
     if needed > 0.7 * free:
         raise MemoryError(f"{intersections} tiles to draw need {needed >> 20} MiB of {free >> 20}")
 

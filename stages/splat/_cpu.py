@@ -10,11 +10,11 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 import numpy as np
-import psutil
 import torch
 from torch import Tensor
 from torch.autograd import Function
 
+from pipeline.machine import memory
 from stages._gaussians.kernels import ThreadPool
 from stages._gaussians.passes import (
     Camera,
@@ -123,7 +123,7 @@ class CpuBackend:
     @property
     def free_bytes(self) -> int:
         """See the contract."""
-        return psutil.virtual_memory().available
+        return memory().available_bytes
 
     def render(
         self,

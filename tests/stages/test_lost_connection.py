@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pipeline.contract import Actions, Frames, Motion, Tracks
+from pipeline.contract import Actions, Frames, Motion, Overlay, Tracks
 from pipeline.contract.stage import iterate, ports
 from tests.pipeline.storage.test_snapshots import (
     FOLDING,
@@ -27,11 +27,13 @@ def first_shot() -> list[Parcel]:
     return [parcel for parcel in film()[:-1] if parcel[Frames].shot == 0]
 
 
-def repeated(last: Frames) -> Parcel:
+def repeated(before: Parcel) -> Parcel:
     """Return what the stages of the live preset make of a clip that only ends the shot."""
+    last = before[Frames]
     arrays = {name: getattr(last, name) for name in Frames.SPEC}
     arrays = {name: array[-1:] for name, array in arrays.items() if array is not None}
     parcel: Parcel = {Frames: replace(last, **arrays, clip="end", overlap=1, ends_shot=True)}
+    parcel[Overlay] = before[Overlay]
     for step, model in OF_CLIPS:
         stage = opened(step, model, Path(), Outcome())
         made = iterate(stage.process(**ports(type(stage)).take(parcel) or {}))
@@ -72,7 +74,7 @@ def test_events_are_those_of_a_stream_that_ends_there(
 def test_a_clip_without_new_frames_changes_no_result(step: str, model: str, tmp_path: Path) -> None:
     parcels, outcomes = first_shot(), [Outcome(), Outcome()]
     folders = [tmp_path / name / "run" for name in "ab"]
-    endings = [[], [repeated(parcels[-1][Frames])]]
+    endings = [[], [repeated(parcels[-1])]]
     for folder, outcome, ending in zip(folders, outcomes, endings, strict=True):
         folder.mkdir(parents=True)
         stage = opened(step, model, folder, outcome)

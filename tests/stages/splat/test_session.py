@@ -11,6 +11,7 @@ import pytest
 import torch
 
 from pipeline.contract import Context, Progress, Warn
+from pipeline.machine import Memory
 from stages._gaussians import binning as _binning
 from stages._gaussians.kernels import ThreadPool
 from stages._gaussians.passes import Projection, draw_pass
@@ -130,10 +131,7 @@ def test_where_memory_runs_out_the_growth_ends_and_not_the_training():
 
 
 def test_what_would_not_fit_is_refused_before_the_system_ends_the_process(monkeypatch):
-    class Little:
-        available = 100_000_000
-
-    monkeypatch.setattr(_binning.psutil, "virtual_memory", Little)
+    monkeypatch.setattr(_binning, "memory", lambda: Memory(10**10, 100_000_000))
     count, size = 60_000, (320, 320)
     rng = np.random.default_rng(0)
     z = rng.uniform(1, 2, count).astype(np.float32)
