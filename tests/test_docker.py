@@ -257,8 +257,10 @@ def test_the_job_on_kubernetes_holds_together() -> None:
     assert " ".join(CLUSTER) in spec["entrypoint"]
     head, *workers = cluster["headGroupSpec"], *cluster["workerGroupSpecs"]
     assert [group["groupName"] for group in workers] == ["cpu", "gpu"]
-    for source in options.words:
-        assert source.startswith("/sources/")
+    source, threads = options.words
+    assert source.startswith("/sources/")
+    limits = workers[0]["template"]["spec"]["containers"][0]["resources"]["limits"]
+    assert threads == f"run.threads={limits['cpu']}"
     assert str(options.out).startswith("/runs/")
     images = [g["template"]["spec"]["containers"][0]["image"] for g in (head, *workers)]
     assert images == ["reel3d:cpu", "reel3d:cpu", "reel3d:gpu"]

@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 
 ROOMS = (
     ("errors",),
-    ("version", "atomic", "machine", "native_threads", "shared_memory", "signals"),
+    ("version", "atomic", "machine", "native_threads", "running_time", "shared_memory", "signals"),
     ("worker_process",),
     ("weights",),
     ("contract",),

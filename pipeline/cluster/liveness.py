@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import sys
 import threading
-import time
 from typing import Any
 
 import psutil
 
 from pipeline.errors import WorkerDied
+from pipeline.running_time import running_s
 
 __all__ = ["Liveness"]
 
@@ -32,11 +32,11 @@ class Liveness:
         children = psutil.Process().children(recursive=True)
         # Only for a private Ray: the daemons of other clusters are not ours to monitor.
         self._daemons = {child: child.name() for child in children if child.name() in DAEMONS}
-        self._answered_at = time.monotonic()
+        self._answered_at = running_s()
         self._stopped = threading.Event()
 
     def __enter__(self) -> Liveness:
-        self._answered_at = time.monotonic()
+        self._answered_at = running_s()
         for target in (self._ask_head, self._end_if_stuck):
             threading.Thread(target=target, name="ray-liveness", daemon=True).start()
         return self
@@ -60,7 +60,7 @@ class Liveness:
         for daemon, name in self._daemons.items():
             if not _runs(daemon):
                 return f"its {name} died"
-        silent_s = time.monotonic() - self._answered_at
+        silent_s = running_s() - self._answered_at
         return f"its head has not answered for {silent_s:.0f} s" if silent_s > SILENT_S else ""
 
     def _ask_head(self) -> None:
@@ -71,7 +71,7 @@ class Liveness:
                 ray.nodes()
             except Exception:
                 continue
-            self._answered_at = time.monotonic()
+            self._answered_at = running_s()
 
     def _end_if_stuck(self) -> None:
         """End the process if the main thread is stuck in a call that never returns."""

@@ -11,7 +11,6 @@ import logging
 import pickle
 import queue
 import re
-import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -21,6 +20,7 @@ from pipeline.cluster import key_value
 from pipeline.cluster.connection import Cluster
 from pipeline.cluster.stage_actor import PROGRESS_KEY, actor_classes
 from pipeline.contract import Event, Progress, Warn
+from pipeline.running_time import running_s
 from pipeline.scheduling import (
     ObjectsLost,
     StreamInfo,
@@ -99,7 +99,7 @@ class RayBackend:
 
     def now(self) -> float:
         """Return the time in seconds."""
-        return time.monotonic()
+        return running_s()
 
     def set_location(self, stream: StreamInfo, location: RunLocation) -> None:
         """Set the run folder of a stream."""

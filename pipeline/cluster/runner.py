@@ -8,7 +8,6 @@ the run folder (stateful stages, exporters) run where that folder is.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -24,6 +23,7 @@ from pipeline.config import RunConfig
 from pipeline.contract import Event, Source
 from pipeline.errors import SourceError
 from pipeline.lifecycle import PreparedRun, prepare
+from pipeline.running_time import running_s
 from pipeline.scheduling import Limits, Scheduler, Worker, WorkerPool
 from pipeline.telemetry import ProgressListener, RunListener, bind
 from pipeline.worker_process import end_unused
@@ -159,7 +159,7 @@ def run_all(
                 signals.deliver()
                 cluster.liveness.check()
                 scheduler.step(STEP_S)
-                now = time.monotonic()
+                now = running_s()
                 if now - spoke >= STATUS_EVERY_S:
                     spoke = now
                     scheduler.divide(*cluster.divided(quota.renew()))

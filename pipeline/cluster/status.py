@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import time
-
 from pipeline.cluster.connection import Cluster
+from pipeline.running_time import running_s
 from pipeline.scheduling import Dataflow, Scheduler, WorkerPool
 from pipeline.telemetry import RunStatus, StageStatus, StreamStatus
 
@@ -18,7 +17,7 @@ class StatusReporter:
         """Report on this scheduler's pools and streams."""
         self._scheduler = scheduler
         self._cluster = cluster
-        self._looked = time.monotonic()
+        self._looked = running_s()
         self._before: dict[str, tuple[int, float]] = {}
         """Stage to its tasks and busy seconds at the last snapshot."""
         self._units: dict[str, str] = {}
@@ -31,7 +30,7 @@ class StatusReporter:
 
     def snapshot(self) -> RunStatus:
         """Return the status of the run."""
-        now = time.monotonic()
+        now = running_s()
         interval_s = max(now - self._looked, 1e-3)
         self._looked = now
         scheduler = self._scheduler

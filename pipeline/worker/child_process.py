@@ -31,6 +31,7 @@ from typing import Any
 from pipeline.contract import Context, Event, Source, Stage
 from pipeline.contract.stage import find, iterate, options_of
 from pipeline.errors import NAMED, WorkerDied
+from pipeline.running_time import running_s
 from pipeline.storage import Snapshots
 from pipeline.telemetry import Meter, configure, peak_memory_bytes
 from pipeline.worker.allocator import keep_freed
@@ -211,15 +212,15 @@ class ChildProcess:
         """Yield the results of one call."""
         limit_s = self._deadline_s or math.inf
         while True:
-            since = time.monotonic()
+            since = running_s()
             while not connection.poll(min(ASK_S, limit_s)):
                 if give_up is not None and give_up():
                     self.restart()
                     return
                 if pause is not None and pause():
                     self._signal(PAUSE)
-                    since = time.monotonic()
-                if time.monotonic() - since >= limit_s:
+                    since = running_s()
+                if running_s() - since >= limit_s:
                     self._kill()
                     raise WorkerDied(
                         f"{self._name} gave no sign of life for {limit_s:g} s and was ended"

@@ -249,10 +249,14 @@ class ConnectionSupervisor(LiveFeed[Received]):
         with self._lock:
             self._current = connection
         connection.start()
+        looked_at = time.monotonic()
         while not connection.ended.wait(WATCH_S):
             self._count(connection, *before)
             hung = self._why_hung(connection)
+            stopped_s, looked_at = time.monotonic() - looked_at, time.monotonic()
             if hung is not None:
+                if stopped_s > self._options.read_s:
+                    hung = Trouble(f"this process did not run for {stopped_s:.0f} s")
                 connection.trouble = hung
                 self._hung_connections.append(connection)
             if hung or self._stop.is_set() or self._time_is_up():
