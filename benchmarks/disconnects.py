@@ -14,7 +14,8 @@ The reader runs in this process with its default options, and a server in anothe
 
 Bars: noticed within 5 s; ten pictures within 3 s after both that and the return of the server, of
 which they last 0.3 s, or 0.6 s; no thread, descriptor or megabyte more in the end. Every picture
-must be the right one.
+must be the right one. `age` is how long ago the newest of the ten was taken, by its time in UTC: a
+wrong time shows there.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ import threading
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +55,7 @@ class Figures:
 
     noticed_s: list[float] = field(default_factory=list[float])
     back_s: list[float] = field(default_factory=list[float])
+    age_s: list[float] = field(default_factory=list[float])
     held: list[tuple[int, int, float]] = field(default_factory=list[tuple[int, int, float]])
     """Threads, file descriptors and resident memory (MB) of this process."""
 
@@ -62,6 +66,7 @@ class Figures:
         slope = np.polyfit(np.arange(len(memory) - warm), memory[warm:], 1)[0]
         return (
             f"{kind:8} {len(self.back_s):5} {_spread(self.noticed_s)} {_spread(self.back_s)}"
+            f" {_spread(self.age_s)}"
             f"  {threads[warm]:3} -> {threads[-1]:<3} {files[warm]:3} -> {files[-1]:<3}"
             f" {memory[warm]:6.1f} -> {memory[-1]:6.1f} {1000 * slope:8.1f}"
         )
@@ -113,10 +118,12 @@ def misbehave(server: Loopback, kind: str) -> float:
     return now + away_s
 
 
-def seen(frames: Iterator[Any]) -> None:
-    """Look at the first pictures of a connection, which must be those of the film."""
-    numbers = [number_of(frame.rgb()) for frame, _ in zip(frames, range(SEEN), strict=False)]
+def seen(frames: Iterator[Any]) -> float:
+    """Check the first pictures of a connection against the film; return the time of the last, s."""
+    first = list(islice(frames, SEEN))
+    numbers = [number_of(frame.rgb()) for frame in first]
     assert numbers == list(range(SEEN)), f"wrong pictures: {numbers}"
+    return first[-1].pts_ns / 1e9
 
 
 def measure(kind: str, count: int) -> Figures:
@@ -128,6 +135,7 @@ def measure(kind: str, count: int) -> Figures:
             stage = Model(Config())
             stage.open(Context())
             reader = stage.process(Source(uri=server.url(), shown="camera", name="camera"))
+            started_s = datetime.fromisoformat(reader.probe.started_at or "").timestamp()
             frames = reader.scan()
             seen(frames)
             for _ in range(count):
@@ -137,8 +145,9 @@ def measure(kind: str, count: int) -> Figures:
                     pass
                 noticed = time.monotonic()
                 frames = reader.scan()
-                seen(frames)
+                taken_s = started_s + seen(frames)
                 first = time.monotonic()
+                figures.age_s.append(abs(time.time() - taken_s))
                 figures.noticed_s.append(noticed - began)
                 figures.back_s.append(first - max(noticed, back))
                 figures.held.append(held())
@@ -154,6 +163,7 @@ def main(words: list[str]) -> None:
     options = parser.parse_args(words)
     print("median, 99 % and most, in s; threads, files and memory (MB) after the first faults, at")
     print("the end, and the slope of memory in MB per 1000 faults")
-    print("kind     count  noticed              pictures again       threads    files      memory")
+    times = "".join(f"{name:20}" for name in ("noticed", "pictures again", "age"))
+    print(f"kind     count    {times}threads    files      memory")
     for kind in options.kinds:
         print(measure(kind, options.count).row(kind), flush=True)

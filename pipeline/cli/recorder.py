@@ -152,13 +152,14 @@ class Recorder:
         for_s = self._schedule.for_s
         if for_s is not None and self._first_at is not None and now - self._first_at >= for_s:
             self.ending.set()
+        # Parts grow most while they are finished, so the last step reviews them too.
+        if now - self._reviewed_at >= REVIEW_S or (self.ending.is_set() and not self._running):
+            self._reviewed_at = now
+            self._review()
         if self.ending.is_set():
             for part in self._running:
                 part.end_camera()
             return bool(self._running)
-        if now - self._reviewed_at >= REVIEW_S:
-            self._reviewed_at = now
-            self._review()
         if self._next is not None:
             self._hand_over(self._next)
         elif self._is_due(now):

@@ -13,6 +13,7 @@ import numpy.typing as npt
 
 __all__ = [
     "FRAME_RATE",
+    "LONGEST_TICKS",
     "TIME_BASE",
     "PreviewVideo",
     "configure",
@@ -20,6 +21,7 @@ __all__ = [
     "even_size",
     "fit_width",
     "frame_of_planes",
+    "repeats",
     "ticks",
     "yuv",
 ]
@@ -29,6 +31,9 @@ TIME_BASE = Fraction(1, 90_000)
 
 FRAME_RATE = 30
 """Nominal frame rate; every frame has its own timestamp."""
+
+LONGEST_TICKS = 6 * 3600 * 90_000
+"""Longest time of one frame. FFmpeg's MP4 muxer refuses 2**31 ticks, which are 6.6 hours."""
 
 BT709 = 1
 LIMITED_RANGE = 1
@@ -65,9 +70,9 @@ class PreviewVideo:
         if self._stream is None:
             self._open(image)
         frame = yuv(image, self._size, pts_ns)
-        begin = ticks(pts_ns)
-        self._durations[begin] = max(1, ticks(pts_ns + duration_ns) - begin)
-        self._write(frame)
+        for begin, duration in repeats(ticks(pts_ns), ticks(pts_ns + duration_ns)):
+            frame.pts, self._durations[begin] = begin, duration
+            self._write(frame)
 
     def _write(self, frame: av.VideoFrame | None) -> None:
         assert self._stream is not None, "the first frame opens the stream"
@@ -141,6 +146,12 @@ def yuv(image: npt.NDArray[np.uint8], size: tuple[int, int], pts_ns: int) -> av.
     frame.pts = ticks(pts_ns)
     frame.time_base = TIME_BASE
     return frame
+
+
+def repeats(begin: int, end: int) -> list[tuple[int, int]]:
+    """Return the start and duration of each frame that shows one picture in this span; in ticks."""
+    end = max(end, begin + 1)
+    return [(at, min(end - at, LONGEST_TICKS)) for at in range(begin, end, LONGEST_TICKS)]
 
 
 def ticks(time_ns: int) -> int:

@@ -15,10 +15,20 @@ from pathlib import Path
 from typing import Any
 
 import av
+import numpy as np
 from av.bitstream import BitStreamFilterContext
 from av.video.frame import PictureType
 
-from stages._rendering.video_writer import FRAME_RATE, TIME_BASE, configure, ticks
+from stages._rendering.colormaps import UNKNOWN_RGB
+from stages._rendering.video_writer import (
+    FRAME_RATE,
+    LONGEST_TICKS,
+    TIME_BASE,
+    configure,
+    repeats,
+    ticks,
+    yuv,
+)
 from stages.export._scratch import Spool
 
 __all__ = ["GopVideo"]
@@ -53,6 +63,8 @@ class GopVideo:
         self._size: tuple[int, int] | None = None
         self._alone = False
         """Whether the last group was a single frame with idr_pic_id 0."""
+        self._last = (0, 0)
+        """Start and end of the last frame, ticks."""
 
     @property
     def size(self) -> tuple[int, int] | None:
@@ -60,28 +72,40 @@ class GopVideo:
         return self._size
 
     def add(self, frames: Sequence[av.VideoFrame], ends_ns: Sequence[int]) -> None:
-        """Encode a group: show each frame (all of one size) from its own time until `ends_ns`."""
+        """Encode a group: show each frame (all of one size) from its own time until `ends_ns`.
+
+        The last frame of the group before stays until this one begins; a gap of hours is gray.
+        """
         if self._size is None:
             self._size = frames[0].height, frames[0].width
-        packets = self._encode(frames)
-        data = b""
-        for packet, end in zip(packets, map(ticks, ends_ns), strict=True):
+        spans = [(frame, frame.pts, ticks(end)) for frame, end in zip(frames, ends_ns, strict=True)]
+        (last, ended), first = self._last, spans[0][1]
+        if ended and first - last > LONGEST_TICKS and first > ended:
+            gray = yuv(np.full((*self._size, 3), UNKNOWN_RGB, np.uint8), self._size, 0)
+            spans.insert(0, (gray, ended, first))
+        shown = [(frame, *one) for frame, begin, end in spans for one in repeats(begin, end)]
+        packets = self._encode([(frame, pts) for frame, pts, _ in shown])
+        data = bytearray()
+        for packet, (_, pts, duration) in zip(packets, shown, strict=True):
             payload = bytes(packet)
-            duration = max(1, end - packet.pts)
-            data += HEADER.pack(packet.pts, duration, len(payload), packet.is_keyframe) + payload
-        self._spool.append(data)
+            data += HEADER.pack(pts, duration, len(payload), packet.is_keyframe) + payload
+            self._last = pts, pts + duration
+        self._spool.append(bytes(data))
 
-    def _encode(self, frames: Sequence[av.VideoFrame]) -> list[Any]:
+    def _encode(self, frames: Sequence[tuple[av.VideoFrame, int]]) -> list[Any]:
         context = self._encoder()
         # Consecutive keyframes must differ in idr_pic_id (H.264, 7.4.3). An encoder assigns 0 to
         # its first and 1 to its second: after a group of one, the first frame is encoded twice.
         again = self._alone
         if again:
-            frames[0].pts -= 1
-            context.encode(frames[0])
-            frames[0].pts += 1
-            frames[0].pict_type = PictureType.I
-        packets = [packet for frame in frames for packet in context.encode(frame)]
+            first, pts = frames[0]
+            first.pts = pts - 1
+            context.encode(first)
+            first.pict_type = PictureType.I
+        packets = list[Any]()
+        for frame, pts in frames:
+            frame.pts = pts
+            packets += context.encode(frame)
         packets += context.encode(None)
         packets = packets[-len(frames) :]
         self._alone = len(packets) == 1 and not again
@@ -125,10 +149,16 @@ class GopVideo:
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data."""
-        return {"spool": self._spool.length, "size": self._size, "alone": self._alone}
+        return {
+            "spool": self._spool.length,
+            "size": self._size,
+            "alone": self._alone,
+            "last": self._last,
+        }
 
     def restore(self, state: dict[str, Any]) -> None:
         """Resume from a snapshot."""
         self._spool.restore(state["spool"])
         self._size = state["size"] and tuple(state["size"])
         self._alone = state["alone"]
+        self._last = tuple(state["last"])

@@ -38,7 +38,7 @@ class Model(Stage[Config]):
     """Encodes while clips arrive; every pair of frames is shown once, at the time of the first."""
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
-    version = 3
+    version = 4
 
     def open(self, context: Context) -> None:
         """Start without output."""

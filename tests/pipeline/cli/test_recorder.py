@@ -226,6 +226,20 @@ def test_a_full_disk_costs_the_oldest_part_where_the_user_allows_it(stage) -> No
         yard.after(0)
 
 
+def test_the_budget_holds_after_the_last_part_was_finished(stage) -> None:
+    yard = stage(keep=Limit("1MB", bytes=10**6))
+    for number in range(2):
+        yard.after(3600)[-1].started_ns = number
+        yard.after(0)
+    first, second = Part.made
+    yard.recorder.ending.set()
+    for part in (first, second):
+        (part.folder / "splats.ply").write_bytes(bytes(600_000))
+        part.closed, part.code = True, 0
+    yard.after(0)
+    assert (first.folder.exists(), second.folder.exists()) == (False, True)
+
+
 def test_parts_that_fail_together_on_a_full_disk_cost_one_deletion(stage) -> None:
     yard = stage(keep=Limit("50GB", bytes=50 * 10**9))
     for number in range(2):

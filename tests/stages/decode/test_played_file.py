@@ -88,10 +88,11 @@ def test_decoding_that_is_too_slow_costs_frames_and_not_time(
 
 def test_it_ends_when_asked_and_refuses_what_is_no_film(tmp_path: Path) -> None:
     path = write_video(tmp_path / "film.mp4", map(numbered, range(150)), options={"g": "10"})
-    reported = Reported()
+    reported, began = Reported(), time.monotonic()
     (got,) = played(path, reported, for_s=2, max_fps=10)
-    # Every other frame; fewer where other tests slow it down, since late frames are skipped.
-    assert 1 < len(got) <= 32
+    assert time.monotonic() - began > 1.9
+    # Every other frame; after a stall of the machine only the first, since late ones are skipped.
+    assert len(got) <= 32
     assert figures(reported)["dropped_frames"] == figures(reported)["received_frames"] - len(got)
     reader = read(path, "camera")
     assert next(iter(reader.scan())).index == 0

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from pipeline.contract import Motion
 from stages._rendering.colormaps import (
     UNKNOWN_RGB,
     color_wheel,
@@ -16,6 +17,7 @@ from stages._rendering.colormaps import (
     flow_planes,
 )
 from tests.support import results
+from tests.support.motions import clip_of
 
 
 def middlebury(u: float, v: float) -> list[int]:
@@ -283,3 +285,31 @@ def test_depth_that_is_all_unknown_is_zero(tmp_path):
     results.export("depth_video", tmp_path, [(results.views(), nothing)])
     assert not cv2.imread(str(tmp_path / "depth" / "000000.png"), cv2.IMREAD_UNCHANGED).any()
     assert np.abs(read_video(tmp_path / "depth.mp4")[0][0][1].astype(int) - UNKNOWN_RGB).max() < 8
+
+
+def test_depth_of_a_camera_that_rested_for_a_day(tmp_path):
+    """MP4 cannot show one frame for more than 6.6 hours."""
+    times_s = np.array([0, 1, 2, 90_000, 90_001, 90_002])
+    views = results.views(pts_ns=times_s * 10**9)
+    results.export("depth_video", tmp_path, [(views, results.depth_maps())], quality=5)
+    pictures, _ = read_video(tmp_path / "depth.mp4")
+    assert [t for t, _ in pictures] == [0, 1, *range(2, 90_000, 21_600), *times_s[3:]]
+    assert np.abs(pictures[6][1].astype(int) - pictures[2][1]).mean() < 2
+
+
+def test_flow_of_a_camera_that_was_away_for_a_day(tmp_path):
+    """Its first frames come late too, and two are hours apart."""
+    images, start_s = np.zeros((3, 48, 64, 3), np.uint8), 30_000
+    clips = [
+        clip_of(images, (start_s + np.array(times_s)) * 10**9, shot=shot)
+        for shot, times_s in enumerate(([0, 1, 2], [90_000, 90_001, 120_000]))
+    ]
+    still = np.zeros((2, 48, 64, 2), np.float32)
+    motion = Motion(clip="c", flow=still, confidence=np.ones((2, 48, 64), np.float32))
+    results.export("flow_video", tmp_path, [(clip, motion) for clip in clips])
+    pictures, duration_s = read_video(tmp_path / "flow.mp4")
+    away = list(range(2, 90_000, 21_600))
+    assert [t - start_s for t, _ in pictures] == [0, 1, *away, 90_000, 90_001, 111_601]
+    assert duration_s == 120_000
+    for t, image in pictures:
+        assert np.abs(image.astype(int) - (UNKNOWN_RGB if t - start_s in away else 255)).max() < 6
