@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import pairwise
 
 import numpy as np
 import numpy.typing as npt
@@ -81,8 +82,16 @@ def _row(label: str, track: Markup, kind: str) -> Markup:
     )
 
 
+def _gaps(facts: Facts) -> list[tuple[float, float]]:
+    """Return the start and end of the times between shots, as when a camera was away, s."""
+    shots = sorted((e.start_s, e.end_s) for e in facts.events if e.kind == "shot")
+    return [(end, start) for (_, end), (start, _) in pairwise(shots) if start - end > NEAR_S]
+
+
 def _strips(facts: Facts) -> list[Markup]:
     middles = [(i + 0.5) * facts.duration_s / SLOTS for i in range(SLOTS)]
+    half_s, gaps = facts.duration_s / SLOTS / 2, _gaps(facts)
+    empty = {at for at in middles for start, end in gaps if start + half_s <= at <= end - half_s}
     boards = {
         "Video": storyboard(facts.folder),
         "Flow": video_frames(facts.folder / "flow.mp4", middles, SLOT_WIDTH),
@@ -101,6 +110,9 @@ def _strips(facts: Facts) -> list[Markup]:
             continue
         images = []
         for middle in middles:
+            if middle in empty:
+                images.append(tag("span", title=f"No frames at {clock(middle)}"))
+                continue
             taken_s, image = shown_at(pictures, middle)
             # Only keyframes have depth, and a camera may go on for hours without a new one.
             if name == "Depth" and abs(middle - taken_s) > max(facts.duration_s / SLOTS, NEAR_S):
@@ -192,7 +204,7 @@ def _curves(facts: Facts) -> list[Markup]:
         ("Motion", frames.motion_px, "px a frame"),
         ("Sharpness", frames.sharpness, ""),
     ):
-        curve = _curve(frames.pts_s, values, facts.duration_s)
+        curve = _curve(frames.pts_s, values, facts.duration_s, _gaps(facts))
         if curve is None:
             continue
         most = f"at most {np.nanmax(values):.3g} {unit}".strip()
@@ -203,7 +215,10 @@ def _curves(facts: Facts) -> list[Markup]:
 
 
 def _curve(
-    pts_s: npt.NDArray[np.float64], values: npt.NDArray[np.float64], duration_s: float
+    pts_s: npt.NDArray[np.float64],
+    values: npt.NDArray[np.float64],
+    duration_s: float,
+    gaps: list[tuple[float, float]],
 ) -> Markup | None:
     if not np.isfinite(values).any() or np.nanmax(values) <= 0:
         return None
@@ -211,14 +226,20 @@ def _curve(
     largest = np.full(CURVE_POINTS, -np.inf)
     np.maximum.at(largest, slots, np.nan_to_num(values, nan=-np.inf))
     used = np.flatnonzero(np.isfinite(largest))
-    x = 100 * (used + 0.5) / CURVE_POINTS
-    y = 30 - 28 * largest[used] / np.nanmax(values)
-    line = " ".join(f"{a:.2f},{b:.2f}" for a, b in zip(x, y, strict=True))
-    area = f"{x[0]:.2f},30 {line} {x[-1]:.2f},30"
+    slot_s, shapes = duration_s / CURVE_POINTS, list[Markup]()
+    breaks = [(start + end) / 2 / slot_s for start, end in gaps if end - start > 2 * slot_s]
+    for piece in filter(len, np.split(used, np.searchsorted(used, breaks))):
+        # A single point would not be drawn.
+        x = 100 * (piece + (0.5 if len(piece) > 1 else np.array([0, 1]))) / CURVE_POINTS
+        y = np.broadcast_to(30 - 28 * largest[piece] / np.nanmax(values), x.shape)
+        line = " ".join(f"{a:.2f},{b:.2f}" for a, b in zip(x, y, strict=True))
+        shapes += [
+            tag("polygon", points=f"{x[0]:.2f},30 {line} {x[-1]:.2f},30", class_="area"),
+            tag("polyline", points=line, class_="line", vector_effect="non-scaling-stroke"),
+        ]
     return tag(
         "svg",
-        tag("polygon", points=area, class_="area"),
-        tag("polyline", points=line, class_="line", vector_effect="non-scaling-stroke"),
+        shapes,
         viewBox="0 0 100 30",
         preserveAspectRatio="none",
         aria_hidden="true",

@@ -22,6 +22,7 @@ from stages.report import _images
 from stages.report._layers import simplified
 from stages.report._thinning import thinned
 from tests.support import results
+from tests.support.motions import clip_of
 
 EXPORTS = (
     *("frames", "events", "storyboard", "flow_video", "depth_video", "colmap", "transforms"),
@@ -159,6 +160,19 @@ def test_the_timeline_has_no_depth_long_after_the_last_keyframe(run_folder, tmp_
     page = Page(report(folder, manifest()))
     assert sum(image["alt"].startswith("Depth at") for image in page.all("img")) == 1
     assert sum(slot.get("title", "").startswith("No depth") for slot in page.all("span")) == 9
+
+
+def test_the_timeline_is_empty_while_the_camera_was_away(run_folder, tmp_path):
+    folder = shutil.copytree(run_folder, tmp_path / "run")
+    images = np.zeros((3, 48, 64, 3), np.uint8)
+    clips = [(clip_of(images, (at + np.arange(3)) * 10**9, shot=at),) for at in (0, 98)]
+    results.export("frames", folder, clips)
+    for end_s, pictures, lines in ((2.0, 2, 2), (98.0, 10, 1)):
+        shots = results.actions((0.0, end_s, "shot", "shot"), (98.0, 100.0, "shot", "shot"))
+        results.export("events", folder, [(shots,)])
+        page = Page(report(folder, manifest()))
+        assert sum(image["alt"].startswith("Video at") for image in page.all("img")) == pictures
+        assert len(page.all("polyline")) == lines
 
 
 def test_a_last_stretch_is_not_shown_as_the_whole(run_folder, tmp_path, monkeypatch):
