@@ -172,7 +172,7 @@ def test_the_timeline_is_empty_while_the_camera_was_away(run_folder, tmp_path):
         results.export("events", folder, [(shots,)])
         page = Page(report(folder, manifest()))
         assert sum(image["alt"].startswith("Video at") for image in page.all("img")) == pictures
-        assert len(page.all("polyline")) == lines
+        assert sum(line["class"] == "line" for line in page.all("polyline")) == lines
 
 
 def test_a_last_stretch_is_not_shown_as_the_whole(run_folder, tmp_path, monkeypatch):
