@@ -7,7 +7,7 @@ The parent starts `python -m pipeline.cli.part_process`, and both exchange lines
 - The second line begins the part. The end of the input ends the camera, and the child finishes the
   run folder; so it does if the parent is killed.
 - The child says `closed` when it has released the camera, and `failed …` before it exits with an
-  error.
+  error. It passes on the warnings of its stages as `warned …`, and their losses as `lost …`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import deque
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
@@ -60,6 +61,8 @@ class PartProcess:
         self.failure = ""
         """Why it failed, one line."""
         self.disk_full = False
+        self.problems = deque[tuple[str, bool]]()
+        """What its stages have reported, one line each, and whether a result is missing for it."""
         self._started_ns: int | None = None
         self._process = start_child(
             "pipeline.cli.part_process",
@@ -143,20 +146,33 @@ class PartProcess:
                 self.ready = True
             elif word == "closed":
                 self.closed = True
+            elif word in ("warned", "lost"):
+                self.problems.append((text, word == "lost"))
             elif word in ("failed", "full"):
                 self.failure, self.disk_full = text, word == "full"
         output.close()
 
 
 class _CameraListener(SilentListener):
-    """Tells the parent when the camera is free again."""
+    """Reports problems to the parent, and when the camera is free again."""
 
     def __init__(self, tell: IO[str]) -> None:
         self._tell = tell
+        self._warned: set[tuple[str, str]] = set()
+
+    def on_warning(self, stage: str, text: str) -> None:
+        """Pass a warning on, once."""
+        if (stage, text) not in self._warned:
+            self._warned.add((stage, text))
+            _say(self._tell, f"warned {stage}: {text}")
 
     def on_stage_end(self, stage: str, state: str, meter: Meter) -> None:
         """The decoder ends when its process has released the camera."""
-        del state, meter
+        del state
+        for text in meter.warnings:
+            self.on_warning(stage, text)
+        for loss in meter.losses:
+            _say(self._tell, f"lost {stage}: {loss.what} not made: {loss.why}")
         if stage.startswith("decode/"):
             _say(self._tell, "closed")
 
@@ -164,7 +180,9 @@ class _CameraListener(SilentListener):
 def _say(tell: IO[str], line: str) -> None:
     # The part is finished even if the parent was killed.
     with suppress(OSError):
-        print(line, file=tell, flush=True)
+        # In one piece, since stages report from several threads.
+        tell.write(" ".join(line.splitlines()) + "\n")
+        tell.flush()
 
 
 def _end_camera_when_told(lines: IO[bytes]) -> None:

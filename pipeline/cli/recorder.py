@@ -225,6 +225,9 @@ class Recorder:
         if part.closed and not part.gives_way and not self.ending.is_set():
             part.give_way()
         code = part.poll()
+        while part.problems:
+            text, lost = part.problems.popleft()
+            (self._warn if lost else self._say)(f"{part.folder.name}: {text}")
         if part is self._current and (part.closed or code is not None):
             self._current = None
             if not part.ends:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import deque
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,7 @@ class Part:
         self.folder = folder
         self.begun = self.ends = self.gives_way = self.ready = self.closed = self.killed = False
         self.failure, self.disk_full = "", False
+        self.problems = deque[tuple[str, bool]]()
         self.started_ns: int | None = None
         self.code: int | None = None
         (folder / ".reel3d").mkdir(parents=True)

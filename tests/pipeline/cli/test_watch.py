@@ -316,6 +316,19 @@ def test_the_second_signal_aborts_and_the_folder_stays_readable(
 
 
 @pytest.mark.slow
+def test_a_run_in_parts_prints_the_problems_of_its_stages(film: Path, tmp_path: Path) -> None:
+    words = ("--split", "1h", "--for", "6", "--out", "yard", "report.model=none")
+    with (
+        Loopback(film, loop=True, drop_after=40) as server,
+        command(tmp_path, "watch", server.url(), *words, *UNDERSTAND) as process,
+    ):
+        _, stderr = process.communicate(timeout=150)
+    part = (tmp_path / "yard" / "latest").resolve().name
+    (lost,) = (line for line in stderr.splitlines() if "closed the connection" in line)
+    assert lost.startswith(f"{part}: decode/camera: ")
+
+
+@pytest.mark.slow
 def test_a_run_in_parts_survives_the_death_of_one(film: Path, tmp_path: Path) -> None:
     logins = tmp_path / "logins"
     logins.write_text(f"machine 127.0.0.1 login adm password {SECRET}\n")
