@@ -48,6 +48,10 @@ NOTHING_YET = (TimeoutError, BlockingIOError, av.error.ExitError)
 PROBED_S = 0.5
 """Time after connecting within which the packets that FFmpeg has read ahead are surely consumed, s.
 Which of them a loss concerns is not known."""
+HELD_S = 0.25
+"""Longest time that the decoder's threads may hold a picture, s: each one holds another."""
+USUAL_FPS = 30.0
+"""Frame rate that is assumed for that if the camera's is not known."""
 LOOK_AGAIN_S = 0.005
 """Pause before the next look for a picture of a camera whose reads do not wait, s."""
 
@@ -86,6 +90,7 @@ class Connection(threading.Thread):
         *,
         threads: int,
         again: bool = False,
+        fps: float | None = None,
         patient: bool = False,
     ) -> None:
         """Prepare to connect.
@@ -96,11 +101,12 @@ class Connection(threading.Thread):
             receiver: Receives the pictures.
             threads: Number of threads that the decoder may use.
             again: Whether the camera was connected before.
+            fps: Frame rate of its first connection, if known; later ones do not measure it.
             patient: Whether each answer may take `connect_s`. FFmpeg has one timeout for answers
                 and pictures, so only the supervisor then notices a silent camera in time.
         """
         super().__init__(name="camera-connection", daemon=True)
-        self._threads = threads
+        self._threads, self._fps = threads, fps
         self._source = source
         self._options = options
         self._receiver = receiver
@@ -262,7 +268,9 @@ class Connection(threading.Thread):
                 time.sleep(LOOK_AGAIN_S)
 
     def _decoder(self, stream: VideoStream) -> PictureDecoder:
-        return PictureDecoder(stream, max_pixels=self._options.max_pixels, threads=self._threads)
+        fps = (self.stream and self.stream.fps) or self._fps or USUAL_FPS
+        threads = min(self._threads, 1 + int(HELD_S * fps))
+        return PictureDecoder(stream, max_pixels=self._options.max_pixels, threads=threads)
 
     def _deliver(self, pictures: Iterator[Picture], base: Fraction) -> None:
         for picture in pictures:

@@ -181,9 +181,9 @@ class ConnectionSupervisor(LiveFeed[Received]):
         if not self.was_late:
             self.was_late = True
             self._report(
-                f"frames arrive {delay_s:.0f} s late, and so do events: the network is too slow "
-                "for the stream, or the camera's clock is; choose a lower bit rate or a smaller "
-                "stream"
+                f"frames arrive {delay_s:.0f} s late, and so do events: the network or this "
+                "machine is too slow for the stream, or the camera's clock runs slow; choose a "
+                "lower bit rate or a smaller stream"
             )
         if delay_s >= TOO_LATE_S:
             self._give_up(connection, f"its frames were {delay_s:.0f} s late")
@@ -243,6 +243,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             self,
             threads=self._threads,
             again=self.segments > 0,
+            fps=self.stream and self.stream.fps,
             patient=self._patient,
         )
         before = self.undecoded, self.damaged, self.lost_packets

@@ -9,10 +9,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline.contract import Metric
+from pipeline.contract import Context, Metric, Source
 from stages.decode._camera.clock import CameraClock
 from stages.decode._camera.lateness import Lateness
 from stages.decode._camera.reader import CameraReader
+from stages.decode.camera import Config, Model
 from tests.support.cameras import connect, figures
 from tests.support.media import Reported, numbered, write_video
 from tests.support.rtsp_server import Loopback
@@ -146,6 +147,22 @@ def test_times_are_right_after_a_camera_fell_silent(film: Path) -> None:
     assert float(reported.warnings[1].split()[-2]) >= 3, "how long it was away"
 
 
+@pytest.mark.slow
+def test_many_cores_do_not_delay_a_large_stream(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a thread on each, the first picture would come out after 9.4 s."""
+    monkeypatch.setattr("stages.decode._video.decoder.THREADED_PIXELS", 0)
+    options = {"g": "5", "bf": "0"}
+    film = write_video(tmp_path / "slow.mp4", map(numbered, range(20)), rate=5, options=options)
+    stage = Model(Config())
+    stage.open(Context(threads=48))
+    with Loopback(film, loop=True) as server:
+        began = time.monotonic()
+        with closing(stage.process(Source(uri=server.url(), shown="a", name="a"))):
+            assert time.monotonic() - began < 6
+
+
 @pytest.mark.parametrize(
     ("delay_s", "per_s", "lasts"),
     [(0, 0.4, True), (8, 0, True), (4, 0, False), (20, -0.5, False), (20, -0.1, True)],
@@ -172,7 +189,7 @@ def test_a_network_that_is_too_slow_is_reported_and_its_delay_bounded(
         assert list(reader.scan())
         assert abs(age_s(reader)) < 1.5
     late, lost, _ = reported.warnings
-    assert "s late, and so do events: the network is too slow for the stream" in late
+    assert "s late, and so do events: the network or this machine is too slow" in late
     assert "its frames were" in lost
     metrics = [event for event in reported.events if isinstance(event, Metric)]
     assert max(one.value for one in metrics if one.name == "arrival_delay_s") >= 1.5
@@ -195,6 +212,7 @@ def test_times_are_right_after_this_machine_was_suspended(
         assert all(frame.pts_ns < 60e9 for frame in islice(frames, 300))
         assert abs(age_s(reader)) < 1.5
     assert sum("suspended for 3600 s" in text for text in reported.warnings) == 1
+    assert not any("late" in text for text in reported.warnings)
     assert figures(reported)["reconnects"] == 1
 
 
