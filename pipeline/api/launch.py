@@ -34,8 +34,8 @@ Outcome = Run | Reel3dError
 RUNS = Path("runs")
 """Default parent of run folders."""
 LEAST_BYTES = 2_000_000_000
-"""Memory below which a reconstruction is warned of. At 640x360, a camera needs 1 GB with the local
-runner and 2 GB with the cluster runner; a process that the system ends cannot report why."""
+"""Memory below which a reconstruction starts with a warning: a process that the system ends cannot
+report why. At 640x360, a camera needs 1 GB with the local runner and 2 GB on Ray."""
 
 
 class Launch:
