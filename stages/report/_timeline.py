@@ -51,7 +51,8 @@ MOST_ROWS = 300
 def timeline(facts: Facts) -> Markup | None:
     """Return the section, or None if nothing was sampled."""
     tracks, left_out = _tracks(facts)
-    rows = [*_strips(facts), *tracks, *_curves(facts)]
+    gaps = _gaps(facts)
+    rows = [*_strips(facts, gaps), *tracks, *_curves(facts, gaps)]
     if not rows:
         return None
     return tag(
@@ -88,9 +89,9 @@ def _gaps(facts: Facts) -> list[tuple[float, float]]:
     return [(end, start) for (_, end), (start, _) in pairwise(shots) if start - end > NEAR_S]
 
 
-def _strips(facts: Facts) -> list[Markup]:
+def _strips(facts: Facts, gaps: list[tuple[float, float]]) -> list[Markup]:
     middles = [(i + 0.5) * facts.duration_s / SLOTS for i in range(SLOTS)]
-    half_s, gaps = facts.duration_s / SLOTS / 2, _gaps(facts)
+    half_s = facts.duration_s / SLOTS / 2
     empty = {at for at in middles for start, end in gaps if start + half_s <= at <= end - half_s}
     boards = {
         "Video": storyboard(facts.folder),
@@ -195,7 +196,7 @@ def _hue(event: EventRow) -> str:
     return HUES.get(event.label.split("-")[0].split(" ")[0].lower(), "other")
 
 
-def _curves(facts: Facts) -> list[Markup]:
+def _curves(facts: Facts, gaps: list[tuple[float, float]]) -> list[Markup]:
     frames = facts.frames
     if frames is None or len(frames.pts_s) < 3:
         return []
@@ -204,7 +205,7 @@ def _curves(facts: Facts) -> list[Markup]:
         ("Motion", frames.motion_px, "px a frame"),
         ("Sharpness", frames.sharpness, ""),
     ):
-        curve = _curve(frames.pts_s, values, facts.duration_s, _gaps(facts))
+        curve = _curve(frames.pts_s, values, facts.duration_s, gaps)
         if curve is None:
             continue
         most = f"at most {np.nanmax(values):.3g} {unit}".strip()
