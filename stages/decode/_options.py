@@ -133,6 +133,11 @@ class CameraOptions(PackedOptions):
     transport: Literal["tcp", "udp"] = Field(
         "tcp", description="how an RTSP camera sends; udp loses packets when a machine is busy"
     )
+    check_sequence: bool = Field(
+        True,
+        description="over TCP, take a gap in the numbers of the packets for a loss; false for a "
+        "camera that numbers them wrongly",
+    )
     tls_verify: bool = Field(True, description="check the certificate of an rtsps:// camera")
     ca_file: str | None = Field(
         None,

@@ -105,11 +105,16 @@ class Reported:
 
 
 def read(
-    path: Path | str, model: str = "pyav", reported: Reported | None = None, **options: Any
+    path: Path | str,
+    model: str = "pyav",
+    reported: Reported | None = None,
+    *,
+    threads: int = 1,
+    **options: Any,
 ) -> Reader:
     """Open a source with a reader."""
     stage = find("decode", model)(options_of("decode", model)(**options))
-    stage.open(Context(report=(reported or Reported()).events.append))
+    stage.open(Context(threads=threads, report=(reported or Reported()).events.append))
     return stage.process(Source(uri=str(path), shown=Path(path).name, name="clip"))
 
 

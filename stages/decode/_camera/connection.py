@@ -32,7 +32,7 @@ from stages.decode._camera.pace import Pace
 from stages.decode._camera.usb_camera import UsbCamera
 from stages.decode._error_text import named, one_line
 from stages.decode._options import CameraOptions
-from stages.decode._video.decoder import NOTICING, PARTS_MISSING, Picture, PictureDecoder
+from stages.decode._video.decoder import PARTS_MISSING, Picture, PictureDecoder
 
 __all__ = ["Connection", "PictureReceiver", "StreamFormat"]
 
@@ -45,13 +45,15 @@ SILENT_INTERVALS = 3
 """Number of usual intervals between pictures after which a slow camera counts as silent."""
 NOTHING_YET = (TimeoutError, BlockingIOError, av.error.ExitError)
 """Errors of a read that returned in time, without a picture."""
-PROBED_S = 0.5
-"""Time after connecting within which the packets that FFmpeg has read ahead are surely consumed, s.
-Which of them a loss concerns is not known."""
+PROBED_PICTURES = 32
+"""Most pictures that FFmpeg reads ahead while connecting, in addition to those of one second. Which
+of them a loss concerns is not known."""
+DISCARDED_IF_INCOMPLETE = "mjpeg"
+"""The codec whose incomplete pictures FFmpeg does not pass on."""
 HELD_S = 0.25
 """Longest time that the decoder's threads may hold a picture, s: each one holds another."""
 USUAL_FPS = 30.0
-"""Frame rate that is assumed for that if the camera's is not known."""
+"""Frame rate that is assumed if the camera's is not known."""
 LOOK_AGAIN_S = 0.005
 """Pause before the next look for a picture of a camera whose reads do not wait, s."""
 
@@ -210,7 +212,9 @@ class Connection(threading.Thread):
         decoder.wait_for_keyframe()
         intact_at = time.monotonic()
         self.lost_packets = log.take_lost_packets()
-        suspect_until = intact_at + (PROBED_S if self.lost_packets else 0)
+        suspects = PROBED_PICTURES + self._rate if self.lost_packets else 0
+        # A slow camera has sent far fewer.
+        suspect_until = intact_at + self._options.read_s
         backlog = Backlog(self._packets(container, stream))
         try:
             for number, packet in enumerate(backlog):
@@ -232,12 +236,12 @@ class Connection(threading.Thread):
                     intact_at = self.last_packet_at
                     continue
                 if self.last_packet_at - intact_at >= self.keyframe_within_s:
-                    decoder = self._decoder(stream)
+                    decoder = self._decoder(stream, decoder)
                 damage = PARTS_MISSING if packet.is_corrupt else ""
-                # FFmpeg passes incomplete pictures on, and the decoder of HEVC rarely notices.
-                # The gap may also have held a reference picture.
-                gap = lost or self.last_packet_at < suspect_until
-                if gap and stream.codec_context.name not in NOTICING:
+                # The decoder of HEVC rarely notices an incomplete picture, that of H.264 not
+                # always. The gap may also have held a reference picture.
+                gap = lost or (number < suspects and self.last_packet_at < suspect_until)
+                if gap and stream.codec_context.name != DISCARDED_IF_INCOMPLETE:
                     header, damage = header._replace(reference=True), PARTS_MISSING
                 pictures = decoder.decode(number, packet, header, damage=damage)
                 self._deliver(pictures, base)
@@ -267,10 +271,17 @@ class Connection(threading.Thread):
                     return
                 time.sleep(LOOK_AGAIN_S)
 
-    def _decoder(self, stream: VideoStream) -> PictureDecoder:
-        fps = (self.stream and self.stream.fps) or self._fps or USUAL_FPS
-        threads = min(self._threads, 1 + int(HELD_S * fps))
-        return PictureDecoder(stream, max_pixels=self._options.max_pixels, threads=threads)
+    @property
+    def _rate(self) -> float:
+        return (self.stream and self.stream.fps) or self._fps or USUAL_FPS
+
+    def _decoder(
+        self, stream: VideoStream, previous: PictureDecoder | None = None
+    ) -> PictureDecoder:
+        threads = min(self._threads, 1 + int(HELD_S * self._rate))
+        return PictureDecoder(
+            stream, max_pixels=self._options.max_pixels, threads=threads, previous=previous
+        )
 
     def _deliver(self, pictures: Iterator[Picture], base: Fraction) -> None:
         for picture in pictures:

@@ -26,13 +26,6 @@ PROTOCOLS = {
 }
 """FFmpeg protocols allowed for each URL scheme and transport. A redirect may add encryption, but
 not remove it."""
-TRANSPORTS = {
-    # Packets come in order, but FFmpeg only checks their numbers if it has a queue.
-    "tcp": {"reorder_queue_size": "2"},
-    # The buffer holds a keyframe of 4K while the picture before is decoded, if the system allows.
-    "udp": {"rtsp_flags": "filter_src", "buffer_size": str(4 * 2**20)},
-}
-"""FFmpeg's options for each transport."""
 PORTS = {"rtsp": 554, "rtsps": 322}
 REACH_AGAIN_S = 2.0
 """Longest wait for a camera that was lost to accept a connection, s. One that is off does not
@@ -117,7 +110,7 @@ class NetworkCamera:
             timeout=(options.connect_s, INTERRUPTED * options.read_s),
             options={
                 "rtsp_transport": options.transport,
-                **TRANSPORTS[options.transport],
+                **_transport_options(options),
                 "protocol_whitelist": protocols,
                 # The default differs between FFmpeg 8 and 9.
                 "tls_verify": str(int(options.tls_verify)),
@@ -171,3 +164,12 @@ class NetworkCamera:
         if isinstance(error, OSError) and not connected:
             return Trouble("it cannot be reached", IS_IT_ON)
         return None
+
+
+def _transport_options(options: CameraOptions) -> dict[str, str]:
+    """Return FFmpeg's options for the transport."""
+    if options.transport == "tcp":
+        # Packets come in order, but FFmpeg only checks their numbers if it has a queue.
+        return {"reorder_queue_size": "2" if options.check_sequence else "0"}
+    # The buffer holds a keyframe of 4K while the picture before is decoded, if the system allows.
+    return {"rtsp_flags": "filter_src", "buffer_size": str(4 * 2**20)}

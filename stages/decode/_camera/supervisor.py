@@ -301,7 +301,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
             if connection.lost_packets:
                 return Trouble(
                     "so many packets are lost that no picture is complete",
-                    "check the network of the camera, or choose a smaller stream",
+                    "check the network of the camera, or choose a smaller stream; if a player "
+                    "shows it without faults, set decode.check_sequence=false",
                 )
             return Trouble(
                 "it sends, but nothing that decodes to a picture",

@@ -42,6 +42,7 @@ class IndexedStream:
         self._options = options
         self._stage = stage
         self.demuxer = Demuxer(source, options)
+        self._last_decoder: PictureDecoder | None = None
         self.table = PacketTable(self.demuxer.stream)
         self.damage: dict[int, str] = {}
         """Packets known to be damaged, with the reason."""
@@ -110,12 +111,14 @@ class IndexedStream:
 
     def _decoder(self) -> PictureDecoder:
         """Return a decoder that starts at any keyframe."""
-        return PictureDecoder(
+        self._last_decoder = PictureDecoder(
             self.demuxer.stream,
             max_pixels=self._options.max_pixels,
             threads=self._stage.context.threads,
             neighbors=True,
+            previous=self._last_decoder,
         )
+        return self._last_decoder
 
     def _read_packets(self) -> Picture | None:
         """Read all packets, and decode up to the first picture."""

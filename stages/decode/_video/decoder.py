@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
@@ -22,7 +23,7 @@ from av.video.stream import VideoStream
 from stages.decode._bitstream.picture import PictureHeader
 from stages.decode._jpeg import motion_jpeg_damage
 
-__all__ = ["NOTICING", "PARTS_MISSING", "Picture", "PictureDecoder"]
+__all__ = ["PARTS_MISSING", "Picture", "PictureDecoder"]
 
 MISSING = "pictures that these build on are missing from the stream"
 PARTS_MISSING = "parts of the data are missing"
@@ -87,6 +88,7 @@ class PictureDecoder:
         max_pixels: int,
         threads: int = 1,
         neighbors: bool = False,
+        previous: PictureDecoder | None = None,
     ) -> None:
         """Start before any keyframe, which need not follow the packets decoded so far.
 
@@ -98,6 +100,7 @@ class PictureDecoder:
             neighbors: Whether packets are adjacent in a file. Damage that makes the decoder reject
                 a packet then often starts, undetected, in the previous one, so each picture is held
                 back until the next packet.
+            previous: Decoder that was last used for the stream; both share FFmpeg's context.
         """
         context = self._context = _context_of(stream)
         size = stream.codec_context
@@ -113,6 +116,8 @@ class PictureDecoder:
         self._neighbors = neighbors and context.name not in NOTICING
         self._group = _Group()
         self._holds_pictures = False
+        self._met_damage: bool = previous is not None and previous._met_damage
+        """Whether FFmpeg was given damaged data since `_clear_residuals`."""
         self._ahead: list[Picture] = []
         """Reference pictures in the decoder."""
         self._waiting: deque[Picture] = deque()
@@ -150,11 +155,15 @@ class PictureDecoder:
             damage: Damage of the packet that the caller knows of; else empty.
             wanted: Whether the picture is needed for itself, not only as a reference.
         """
+        was_broken = self.broken
         picture = self._accept(number, packet, header, keyframe, damage)
         if not picture.lost:
-            if header.resized:
-                # FFmpeg's MPEG decoder (8.1) would drop the picture that it still holds.
+            # At a new size, FFmpeg's MPEG decoder (8.1) would drop the picture that it still holds.
+            # After damage, it only withholds pictures during a gradual refresh if it was flushed.
+            if header.resized or was_broken:
                 yield from self.drain()
+            if self._met_damage and not self._holds_pictures:
+                self._clear_residuals(packet)
             if not (wanted or header.reference):
                 return
             if header.reference:
@@ -216,7 +225,22 @@ class PictureDecoder:
             self._spoil(picture, damage)
         return picture
 
+    def _clear_residuals(self, keyframe: Packet[Any]) -> None:
+        """Decode a keyframe in every thread of the empty decoder, and discard the result.
+
+        FFmpeg's H.264 decoder (8.1) keeps the coefficients of a macroblock in which it met an error
+        (CAVLC), even when flushed, and adds them to the next picture. Intra prediction spreads them
+        over all of it.
+        """
+        self._met_damage = False
+        if self._context.name == "h264":
+            for packet in [keyframe] * self._context.thread_count + [None]:
+                with suppress(av.error.FFmpegError):
+                    self._context.decode(packet)
+            self._context.flush_buffers()
+
     def _reject(self, picture: Picture, packet: Packet[Any], error: av.error.FFmpegError) -> None:
+        self._met_damage = True
         if picture in self._ahead:
             self._ahead.remove(picture)
         why = f"the data is damaged ({error.strerror or type(error).__name__})"
@@ -236,6 +260,7 @@ class PictureDecoder:
         if picture in self._ahead:
             self._ahead.remove(picture)
         if frame.is_corrupt:
+            self._met_damage = True
             self._spoil(picture, CONCEALED)
         self._waiting.append(picture)
         while self._waiting and not self._waits(self._waiting[0], picture.pts):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from fractions import Fraction
 from functools import cache
 from pathlib import Path
@@ -144,6 +145,39 @@ def test_what_builds_on_damaged_data_is_lost(film: Any, name: str, tmp_path: Pat
     assert set(range(2 * GROUP - 3)) <= got
     ((_, why),) = reported.losses[:1]
     assert "the data is damaged" in why
+
+
+def grainy(n: int) -> np.ndarray:
+    """Return a numbered picture that leaves residuals in every macroblock."""
+    image = numbered(n)
+    image[32:] += np.random.default_rng(n).integers(0, 32, image[32:].shape, dtype=np.uint8)
+    return image
+
+
+@pytest.mark.parametrize("threads", [1, 3])
+def test_an_error_in_baseline_h264_does_not_reach_the_next_keyframe(
+    threads: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stages.decode._video.decoder.THREADED_PIXELS", 0)
+    options = {"profile": "baseline", "qp": "12", "x264-params": f"{X264}:threads=1"}
+    path = write_video(tmp_path / "whole.mp4", map(grainy, range(COUNT)), options=options)
+    truth = [frame.to_ndarray(format="rgb24") for frame in full_decode(path)]
+    for seed in range(20):
+        damaged = overwrite(path, tmp_path / "a.mp4", 5, share=1, seed=seed)
+        with closing(read(damaged, threads=threads)) as reader:
+            # In one run of the decoder, and with a seek between two.
+            for wanted in (range(GROUP + 4), (5, 2 * GROUP + 3)):
+                pictures = list(reader.frames_at(list(wanted)))
+                assert pictures[-1].index == wanted[-1]
+                assert np.array_equal(pictures[-1].rgb(), truth[wanted[-1]]), seed
+
+
+def test_pictures_are_withheld_during_a_gradual_refresh_right_after_damage(tmp_path: Path) -> None:
+    options = {"x264-params": "keyint=10:scenecut=0:bframes=0:ref=1:intra-refresh=1:threads=1"}
+    path = write_video(tmp_path / "whole.mp4", map(grainy, range(COUNT)), options=options)
+    truth = dict(enumerate(frame.to_ndarray(format="rgb24") for frame in full_decode(path)))
+    got = delivered(overwrite(path, tmp_path / "a.mp4", 29, share=1), truth, Reported())
+    assert {*range(29), *range(40, COUNT)} <= got
 
 
 @pytest.mark.parametrize("every", [31, 61])

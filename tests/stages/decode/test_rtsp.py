@@ -2,6 +2,7 @@
 
 import itertools
 import re
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -10,6 +11,7 @@ import numpy as np
 import pytest
 
 from pipeline.errors import SourceError
+from stages.decode._camera.pace import Pace
 from tests.support.cameras import connect, figures, message, segments
 from tests.support.media import Image, Reported, full_decode, number_of, numbered, read, write_video
 from tests.support.mediamtx import Ports, mediamtx
@@ -77,7 +79,23 @@ def test_a_lost_packet_costs_pictures_up_to_the_next_keyframe(
     assert capfd.readouterr().err == ""
 
 
-def test_a_packet_that_is_lost_while_the_stream_is_probed(films: dict[str, Path]) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("check", [True, False])
+def test_a_gap_in_the_numbers_counts_even_if_the_decoder_notices_nothing(
+    films: dict[str, Path], check: bool
+) -> None:
+    with Loopback(films["h264"], renumber=(50, 1)) as server:
+        numbers = intact(server.url(), films["h264"], 60, Reported(), check_sequence=check)
+    # Picture 49 only ends where the next one begins, after the gap.
+    assert numbers == [*range(49 if check else 60), 60]
+
+
+def test_a_packet_that_is_lost_while_the_stream_is_probed(
+    films: dict[str, Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A busy machine takes long to get through the packets that were read ahead.
+    pauses_s = iter([1.0])
+    monkeypatch.setattr(Pace, "take", lambda *_: time.sleep(next(pauses_s, 0)))
     reported = Reported()
     with Loopback(films["hevc"], lose=20) as server:
         numbers = intact(server.url(), films["hevc"], 0, reported)
