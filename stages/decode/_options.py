@@ -133,6 +133,11 @@ class CameraOptions(PackedOptions):
     transport: Literal["tcp", "udp"] = Field(
         "tcp", description="how an RTSP camera sends; udp loses packets when a machine is busy"
     )
+    clock: Literal["camera", "arrival"] = Field(
+        "camera",
+        description="what times the frames; arrival for a camera whose timestamps run too slowly "
+        "or too fast, which hides delays of the network",
+    )
     check_sequence: bool = Field(
         True,
         description="over TCP, take a gap in the numbers of the packets for a loss; false for a "

@@ -9,8 +9,21 @@ __all__ = ["CameraClock", "SystemClock"]
 BACK_NS = 1_000_000_000
 """Backward step above which the camera's clock counts as reset, ns; less is out-of-order
 delivery."""
-AHEAD_NS = 10_000_000_000
+AHEAD_NS = 2_000_000_000
 """Lead over the locally elapsed time above which the camera's clock counts as reset, ns."""
+BURST_NS = 10_000_000_000
+"""The same for the first frames of a stream, which may be old and arrive together."""
+LEAST_STEP_NS = 5_000_000
+"""Step of the timestamps while they are that far ahead, ns."""
+GAIN_NS = 100_000_000
+"""Further lead that is more than jitter, ns."""
+GAINS, GAINS_APART_NS = 5, 1_000_000_000
+"""Number of such gains in a connection, at least this far apart, from which the camera's clock
+counts as too fast. A burst of old frames is a single one."""
+FOLLOW_NS = 1_000_000_000
+"""Time constant with which timestamps follow the arrival times, if they do, ns."""
+AVERAGED_FRAMES = 32
+"""Number of frames over which the interval between arrivals is averaged for that."""
 WINDOW_NS = 30_000_000_000
 """Time over which the lead or lag of the camera's clock is measured, ns."""
 SLEW = 0.01
@@ -54,12 +67,21 @@ class CameraClock:
 
     The camera's clock runs faster or slower than that of this machine, by seconds a day. It is
     followed from frame to frame, and corrected slowly by the frames that arrived with the least
-    delay, so that events of several cameras stay comparable.
+    delay, so that events of several cameras stay comparable. Some cameras count the frames at a
+    nominal rate, whatever their real one is; their timestamps follow the smoothed arrival times.
     """
 
-    def __init__(self, step_ns: int = 40_000_000) -> None:
+    def __init__(self, step_ns: int = 40_000_000, *, by_arrival: bool = False) -> None:
         self.step_ns = step_ns
         """Nominal frame duration, ns."""
+        self.by_arrival = by_arrival
+        """Whether timestamps follow the arrival times. It is set if the camera's clock is too fast;
+        one that is too slow cannot be distinguished from a slow network."""
+        self._interval_ns = min(step_ns, FOLLOW_NS)
+        """Mean time between two arrivals."""
+        self._gains: list[int] = []
+        """Arrival times at which the clock of this connection had gained `GAIN_NS` again."""
+        self._gained_ns = 0
         self._last_ns: int | None = None
         self._arrived_ns = self._first_ns = 0
         self._offset_ns: int | None = None
@@ -77,6 +99,7 @@ class CameraClock:
         """Start a new connection, whose timestamps are unrelated to the previous ones."""
         self._offset_ns = None
         self._fresh = True
+        self._gains, self._gained_ns = [], 0
 
     def resume(self, last_ns: int, first_ns: int) -> None:
         """Continue after a frame at `last_ns`; timestamp 0 was at the arrival time `first_ns`."""
@@ -123,18 +146,39 @@ class CameraClock:
             out = last + (waited if waited > MISSING_STEPS * self.step_ns else self.step_ns)
         else:
             out = said_ns + self._offset_ns
-            if out < last - BACK_NS or out > self.time_ns(arrived_ns) + AHEAD_NS:
-                out = last + max(self.step_ns, waited)
+            latest = self.time_ns(arrived_ns) + (AHEAD_NS if self._dated else BURST_NS)
+            if out > latest and not self.by_arrival:
+                self._count_gain(out - latest, arrived_ns)
+            if not last - BACK_NS <= out <= latest:
+                out = min(last + max(self.step_ns, waited), latest)
                 self._offset_ns = None
-            elif out <= last:
-                out = last + max(1, self.step_ns // 4)
+            if out <= last:
+                out = last + max(1, min(self.step_ns // 4, max(latest - last, LEAST_STEP_NS)))
         if said_ns is not None and self._offset_ns is None:
             self._offset_ns = out - said_ns
             self._window_ns, self._least_delay_ns, self._correction_ns = arrived_ns, None, 0
-        elif self._offset_ns is not None:
-            self._offset_ns += self._correct(self.time_ns(arrived_ns) - out, arrived_ns)
+        if self._offset_ns is not None:
+            delay_ns = self.time_ns(arrived_ns) - out
+            if self.by_arrival and self._dated:
+                self._offset_ns += self._follow(delay_ns, waited)
+            else:
+                self._offset_ns += self._correct(delay_ns, arrived_ns)
         self._last_ns, self._arrived_ns = out, arrived_ns
         return out
+
+    def _follow(self, delay_ns: int, waited_ns: int) -> int:
+        """Return what to add to the next timestamps to follow arrivals, without their jitter."""
+        self._interval_ns += (min(waited_ns, FOLLOW_NS) - self._interval_ns) // AVERAGED_FRAMES
+        return delay_ns * self._interval_ns // FOLLOW_NS
+
+    def _count_gain(self, gained_ns: int, arrived_ns: int) -> None:
+        """Follow the arrival times from now on if the camera's clock keeps gaining on them."""
+        self._gained_ns += gained_ns
+        if self._gains and arrived_ns - self._gains[-1] < GAINS_APART_NS:
+            self._gained_ns = 0
+        elif self._gained_ns >= GAIN_NS:
+            self._gains, self._gained_ns = [*self._gains, arrived_ns], 0
+            self.by_arrival = len(self._gains) >= GAINS
 
     def _correct(self, delay_ns: int, arrived_ns: int) -> int:
         """Return what to add to the next timestamps.

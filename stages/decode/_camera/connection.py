@@ -32,7 +32,7 @@ from stages.decode._camera.pace import Pace
 from stages.decode._camera.usb_camera import UsbCamera
 from stages.decode._error_text import named, one_line
 from stages.decode._options import CameraOptions
-from stages.decode._video.decoder import PARTS_MISSING, Picture, PictureDecoder
+from stages.decode._video.decoder import NOTICING, PARTS_MISSING, Picture, PictureDecoder
 
 __all__ = ["Connection", "PictureReceiver", "StreamFormat"]
 
@@ -48,8 +48,12 @@ NOTHING_YET = (TimeoutError, BlockingIOError, av.error.ExitError)
 PROBED_PICTURES = 32
 """Most pictures that FFmpeg reads ahead while connecting, in addition to those of one second. Which
 of them a loss concerns is not known."""
-DISCARDED_IF_INCOMPLETE = "mjpeg"
-"""The codec whose incomplete pictures FFmpeg does not pass on."""
+GAPS_LEFT_TO_DECODER = {"tcp": NOTICING, "udp": frozenset({"mjpeg"})}
+"""Codecs, by transport, whose pictures are decoded despite a gap in the numbers of the packets.
+
+FFmpeg passes incomplete pictures on, except those of Motion JPEG. The decoder of HEVC rarely
+notices, and that of H.264 misses about one in 200. Over TCP, that is the lesser risk: some cameras
+leave gaps although nothing is lost."""
 HELD_S = 0.25
 """Longest time that the decoder's threads may hold a picture, s: each one holds another."""
 USUAL_FPS = 30.0
@@ -212,6 +216,7 @@ class Connection(threading.Thread):
         decoder.wait_for_keyframe()
         intact_at = time.monotonic()
         self.lost_packets = log.take_lost_packets()
+        gaps_spoil = stream.codec_context.name not in GAPS_LEFT_TO_DECODER[self._options.transport]
         suspects = PROBED_PICTURES + self._rate if self.lost_packets else 0
         # A slow camera has sent far fewer.
         suspect_until = intact_at + self._options.read_s
@@ -238,10 +243,9 @@ class Connection(threading.Thread):
                 if self.last_packet_at - intact_at >= self.keyframe_within_s:
                     decoder = self._decoder(stream, decoder)
                 damage = PARTS_MISSING if packet.is_corrupt else ""
-                # The decoder of HEVC rarely notices an incomplete picture, that of H.264 not
-                # always. The gap may also have held a reference picture.
                 gap = lost or (number < suspects and self.last_packet_at < suspect_until)
-                if gap and stream.codec_context.name != DISCARDED_IF_INCOMPLETE:
+                if gap and gaps_spoil:
+                    # The gap may also have held a reference picture.
                     header, damage = header._replace(reference=True), PARTS_MISSING
                 pictures = decoder.decode(number, packet, header, damage=damage)
                 self._deliver(pictures, base)

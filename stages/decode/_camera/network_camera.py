@@ -58,7 +58,8 @@ LOGGED = {
 """Parts of FFmpeg's messages that say what is wrong, where its error does not."""
 ANSWERS = {
     av.error.HTTPUnauthorizedError: Trouble(
-        "it does not accept the user and password (401)", "check them"
+        "it does not accept the user and password (401)",
+        "check them, and that its digest algorithm is MD5 alone: SHA-256 is not supported",
     ),
     av.error.HTTPForbiddenError: Trouble(
         "it forbids this stream (403)", "choose another stream or user"

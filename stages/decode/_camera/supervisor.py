@@ -73,7 +73,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
         super().__init__(options, stopped)
         self._threads = threads
         self._source = source
-        self._clock = CameraClock()
+        self._clock = CameraClock(by_arrival=options.clock == "arrival")
         self._system_clock = SystemClock()
         self._lock = threading.Lock()
         self._jitter = random.Random()
@@ -135,7 +135,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             if self._delivering is not connection:
                 self._delivering = connection
                 self._begin_segment(connection, now_ns)
-            pts_ns = self._clock.place(camera_ns, now_ns)
+            pts_ns = self._place(camera_ns, now_ns)
             self._check_delay(connection, (self._clock.time_ns(now_ns) - pts_ns) / 1e9)
             index, self.received = self.received, self.received + 1
             if self._too_fast(pts_ns):
@@ -147,6 +147,17 @@ class ConnectionSupervisor(LiveFeed[Received]):
         assert picture.frame is not None
         self.queue.put(placed, sum(plane.buffer_size for plane in picture.frame.planes))
         self.first_received.set()
+
+    def _place(self, camera_ns: int | None, now_ns: int) -> int:
+        """Return the timestamp of a frame, and report when the camera's clock is given up."""
+        was_by_arrival = self._clock.by_arrival
+        pts_ns = self._clock.place(camera_ns, now_ns)
+        if self._clock.by_arrival and not was_by_arrival:
+            self._report(
+                "the camera's clock keeps running ahead; frames are now timed by their arrival "
+                "(decode.clock=arrival does that from the start)"
+            )
+        return pts_ns
 
     def _follow_system_clock(self, connection: Connection) -> bool:
         """Keep stream time with the wall clock; return whether that has ended the connection."""
@@ -182,8 +193,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
             self.was_late = True
             self._report(
                 f"frames arrive {delay_s:.0f} s late, and so do events: the network or this "
-                "machine is too slow for the stream, or the camera's clock runs slow; choose a "
-                "lower bit rate or a smaller stream"
+                "machine is too slow for the stream; choose a lower bit rate or a smaller stream, "
+                "or set decode.clock=arrival if the camera's clock runs slow"
             )
         if delay_s >= TOO_LATE_S:
             self._give_up(connection, f"its frames were {delay_s:.0f} s late")
@@ -302,7 +313,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
                 return Trouble(
                     "so many packets are lost that no picture is complete",
                     "check the network of the camera, or choose a smaller stream; if a player "
-                    "shows it without faults, set decode.check_sequence=false",
+                    "shows it without faults over TCP, set decode.check_sequence=false",
                 )
             return Trouble(
                 "it sends, but nothing that decodes to a picture",

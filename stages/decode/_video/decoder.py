@@ -23,7 +23,7 @@ from av.video.stream import VideoStream
 from stages.decode._bitstream.picture import PictureHeader
 from stages.decode._jpeg import motion_jpeg_damage
 
-__all__ = ["PARTS_MISSING", "Picture", "PictureDecoder"]
+__all__ = ["NOTICING", "PARTS_MISSING", "Picture", "PictureDecoder"]
 
 MISSING = "pictures that these build on are missing from the stream"
 PARTS_MISSING = "parts of the data are missing"

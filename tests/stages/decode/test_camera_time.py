@@ -86,12 +86,61 @@ def test_a_stream_starts_when_its_first_picture_was_sent(film: Path) -> None:
     assert -0.1 < datetime.fromisoformat(reader.probe.started_at).timestamp() - sent_at < 0.5
 
 
-@pytest.mark.parametrize("jump_s", [-3600, 7200])
+@pytest.mark.parametrize("jump_s", [-3600, 3, 7200])
 def test_a_clock_that_is_set_leaves_no_mark(jump_s: int) -> None:
     clock = CameraClock(STEP)
+    clock.backdate()
     says = [n * STEP + (jump_s * 10**9 if n > 5 else 0) for n in range(10)]
     times = [clock.place(said, n * STEP) for n, said in enumerate(says)]
     assert times == [n * STEP for n in range(10)]
+
+
+@pytest.mark.parametrize(
+    ("speed", "by_arrival", "error_s"),
+    [(1.2, False, 0.25), (2, False, 1.1), (0.8, True, 0.3), (0, True, 1.1), (1, True, 0.1)],
+)
+def test_a_camera_that_counts_its_frames_at_another_rate(
+    speed: float, by_arrival: bool, error_s: float
+) -> None:
+    """For two minutes, with up to 30 ms of delay."""
+    clock = CameraClock(round(STEP * (speed or 1)), by_arrival=by_arrival)
+    clock.backdate()
+    arrivals = np.arange(3600) * STEP + np.random.default_rng(1).integers(0, 30_000_000, 3600)
+    times = np.array([clock.place(round(n * STEP * speed), int(t)) for n, t in enumerate(arrivals)])
+    assert clock.by_arrival
+    assert np.abs(times - arrivals).max() < 2.1e9
+    assert np.abs(times - arrivals)[1800:].max() < error_s * 1e9
+    # Arrival times as they are would be off by up to 90 %.
+    assert np.abs(np.diff(times[1800:]) / STEP - 1).max() < 0.1
+
+
+@pytest.mark.parametrize("nominal", [STEP, 6 * STEP])
+def test_old_frames_at_the_start_of_connections_do_not_discredit_the_clock(nominal: int) -> None:
+    """Each begins with its last 6 s; then frames have up to 30 ms of delay."""
+    clock, random = CameraClock(nominal), np.random.default_rng(0)
+    clock.backdate()
+    for turn in range(40):
+        clock.begin()
+        arrivals = (1200 * turn + np.maximum(np.arange(1200) - 180, 0)) * STEP
+        arrivals[181:] += random.integers(0, 30_000_000, 1019)
+        times = [clock.place(n * STEP, int(arrived)) for n, arrived in enumerate(arrivals)]
+        assert times[-1] - arrivals[-1] < 2.1e9
+    assert not clock.by_arrival
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("speed", "clock"), [(2.0, "camera"), (0.4, "arrival")])
+def test_times_stay_right_with_a_clock_of_the_wrong_speed(
+    film: Path, speed: float, clock: str
+) -> None:
+    reported = Reported()
+    with (
+        Loopback(film, loop=True, speed=speed) as server,
+        closing(connect(server.url(), reported, clock=clock, read_s=5)) as reader,
+    ):
+        ages_s = [age_s(reader) for _ in range(round(20 * speed))]
+    assert -2.5 < min(ages_s[-3:]) < 2
+    assert ["keeps running ahead" in text for text in reported.warnings] == [True] * (speed > 1)
 
 
 def test_a_new_connection_goes_on_by_the_time_that_passed() -> None:

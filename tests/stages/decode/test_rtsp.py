@@ -80,14 +80,16 @@ def test_a_lost_packet_costs_pictures_up_to_the_next_keyframe(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("check", [True, False])
-def test_a_gap_in_the_numbers_counts_even_if_the_decoder_notices_nothing(
-    films: dict[str, Path], check: bool
+@pytest.mark.parametrize(
+    ("codec", "check", "count"), [("hevc", True, 49), ("hevc", False, 60), ("h264", True, 60)]
+)
+def test_a_gap_in_the_numbers_although_nothing_is_lost(
+    films: dict[str, Path], codec: str, check: bool, count: int
 ) -> None:
-    with Loopback(films["h264"], renumber=(50, 1)) as server:
-        numbers = intact(server.url(), films["h264"], 60, Reported(), check_sequence=check)
+    with Loopback(films[codec], renumber=(50, 1)) as server:
+        numbers = intact(server.url(), films[codec], 60, Reported(), check_sequence=check)
     # Picture 49 only ends where the next one begins, after the gap.
-    assert numbers == [*range(49 if check else 60), 60]
+    assert numbers == [*range(count), 60]
 
 
 def test_a_packet_that_is_lost_while_the_stream_is_probed(
@@ -222,3 +224,17 @@ def test_a_camera_that_only_sends_over_udp(
     assert numbers[-8:] == [78, 79, *range(90, 96)]
     tcp_only = f"rtsp://127.0.0.1:{relay[0].rtsp}/live"
     assert "set decode.transport=tcp" in message(tcp_only, transport="udp")
+
+
+@pytest.mark.mediamtx
+@pytest.mark.slow
+def test_over_udp_a_gap_counts_even_if_the_decoder_of_h264_notices_nothing(
+    films: dict[str, Path], tmp_path: Path
+) -> None:
+    ports = Ports.free()
+    url = f"rtsp://127.0.0.1:{ports.rtsp}/live"
+    with Loopback(films["h264"], renumber=(80, 1)) as camera:
+        paths = {"live": {"source": camera.url(), "rtspTransport": "tcp", "sourceOnDemand": True}}
+        with mediamtx(tmp_path, ports, rtspTransports=["udp"], paths=paths):
+            numbers = intact(url, films["h264"], 90, Reported(), transport="udp")
+    assert numbers[-2:] == [78, 90]
