@@ -21,6 +21,9 @@ class Trouble:
     advice: str = ""
     """What may help; empty if `why` says it."""
 
+    def __str__(self) -> str:
+        return f"{self.why}; {self.advice}" if self.advice else self.why
+
 
 class CameraInput(Protocol):
     """One kind of camera."""

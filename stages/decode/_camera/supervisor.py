@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import datetime
 import random
+import re
 import threading
 import time
 from dataclasses import dataclass, replace
@@ -41,6 +42,9 @@ MAX_HUNG_CONNECTIONS = 16
 """Number of hung connections, each holding a thread and its memory, above which reading ends."""
 MAX_REPORTED_BREAKS = 20
 """Number of disconnections reported individually; later ones are only counted."""
+OUTAGE_S, LONG_OUTAGE_S = 30.0, 600.0
+"""Time without a picture from which it is reported why connecting fails, s; the second applies
+once breaks are only counted."""
 TOO_LATE_S = 30.0
 """Lasting delay of the frames from which a new connection skips those that wait, s."""
 LEAST_SKIP_S = 1.0
@@ -83,6 +87,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self.stream: StreamFormat | None = None
         self._last_at = 0.0
         self._breaks = 0
+        self._reasons: set[str] = set()
+        """Reported reasons why connecting fails in this outage, without their numbers."""
         self._slow = False
         """Whether it was reported that decoding cannot keep up."""
         self._lossy = False
@@ -214,8 +220,9 @@ class ConnectionSupervisor(LiveFeed[Received]):
         else:
             self.reconnects += 1
             away_s = max(0.0, self._clock.time_ns(now_ns) / 1e9 - self.seconds)
-            if self._breaks <= MAX_REPORTED_BREAKS:
+            if self._breaks <= MAX_REPORTED_BREAKS or self._reasons:
                 self._report(f"the camera was back after {away_s:.1f} s")
+            self._reasons.clear()
         self.segments += 1
 
     def _run(self) -> None:
@@ -328,10 +335,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
             return True
         if not self.segments:
             shown = named(self._source)
-            trouble = connection.trouble
-            advice = f"; {trouble.advice}" if trouble.advice else ""
             self.failed = connection.unfit or SourceError(
-                f"cannot read {shown}: {trouble.why}{advice}"
+                f"cannot read {shown}: {connection.trouble}"
             )
             return True
         if connection is self._delivering:
@@ -344,13 +349,26 @@ class ConnectionSupervisor(LiveFeed[Received]):
                 self._report(f"the connection was lost at {self.seconds:.1f} s: {why}{last}")
         away_s = time.monotonic() - self._last_at
         if options.give_up_s is not None and away_s > options.give_up_s:
-            self._report(f"the camera gave no picture for {away_s:.0f} s; the stream ends there")
+            why = connection.trouble.why
+            self._report(
+                f"the camera gave no picture for {away_s:.0f} s ({why}); the stream ends there"
+            )
             return True
+        if connection is not self._delivering:
+            self._explain_outage(connection.trouble, away_s)
         self._hung_connections = [left for left in self._hung_connections if left.is_alive()]
         if len(self._hung_connections) > MAX_HUNG_CONNECTIONS:
             self._report(f"{MAX_HUNG_CONNECTIONS} connections hung; the stream ends there")
             return True
         return False
+
+    def _explain_outage(self, trouble: Trouble, away_s: float) -> None:
+        """Report each reason why a camera stays away once, such as a password that was changed."""
+        reason = re.sub(r"\d+", "", trouble.why)
+        lasting_s = OUTAGE_S if self._breaks <= MAX_REPORTED_BREAKS else LONG_OUTAGE_S
+        if away_s >= lasting_s and reason not in self._reasons:
+            self._reasons.add(reason)
+            self._report(f"no picture for {away_s:.0f} s, still trying: {trouble}")
 
     def _pause(self, seconds: float) -> None:
         until = time.monotonic() + seconds

@@ -1,12 +1,13 @@
 """Cameras: times, loss, faults and silence, with a real server in a process of its own."""
 
+import re
 import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from fractions import Fraction
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -345,6 +346,33 @@ def test_it_can_give_up(film: Path) -> None:
         list(segments(reader))
         assert time.monotonic() - began < 5
     assert "the stream ends there" in reported.warnings[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reported_breaks", [20, 0])
+def test_why_a_camera_stays_away_is_reported_once(
+    film: Path, reported_breaks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is off, comes back with another password, and then with the old one."""
+    supervisor = "stages.decode._camera.supervisor"
+    monkeypatch.setattr(f"{supervisor}.MAX_REPORTED_BREAKS", reported_breaks)
+    monkeypatch.setattr(f"{supervisor}.{'' if reported_breaks else 'LONG_'}OUTAGE_S", 0.3)
+    monkeypatch.setattr(f"{supervisor}.REFUSED_S", 0.1)
+    reported, locked = Reported(), Loopback(film, user="admin", password="new")
+    with Loopback(film) as server, closing(connect(server.url("admin:old"), reported)) as reader:
+        server.kill()
+        list(reader.scan())
+        time.sleep(1)
+        locked.port = server.port
+        with locked:
+            time.sleep(1)
+        server.start()
+        assert list(islice(reader.scan(), 5))
+    *_, off, password, back = reported.warnings
+    assert len(reported.warnings) == 3 + bool(reported_breaks)
+    assert re.search(r"no picture for \d+ s, still trying: nothing listens there", off)
+    assert "does not accept the user and password (401); check them" in password
+    assert "the camera was back after" in back
 
 
 @pytest.mark.slow
