@@ -9,7 +9,7 @@ from typing import Any
 import av
 import numpy as np
 
-__all__ = ["lossy", "overwrite", "remux", "without"]
+__all__ = ["TS_PACKET", "lossy", "overwrite", "remux", "without"]
 
 TS_PACKET = 188
 

@@ -50,6 +50,10 @@ class StreamHeaders:
         """Whether a missing picture is noticed, by the headers or by the decoder."""
         return self._reader is not None and self._reader.detects_gaps
 
+    def has_blank(self, packet: Packet[Any]) -> bool:
+        """Return whether a packet has a blank block that its decoder would not notice."""
+        return isinstance(self._reader, HevcHeaders) and self._reader.has_blank(bytes(packet))
+
     def read(self, packet: Packet[Any]) -> PictureHeader:
         """Read the header of the next packet; an empty one if it is unreadable."""
         if self._reader is not None:

@@ -13,6 +13,9 @@ __all__ = ["HevcHeaders"]
 
 SLICES, RANDOM_ACCESS = range(32), range(16, 24)
 SPS, SEI = 33, 39
+BLANKS = (b"\0" * 256, b"\xff" * 256)
+"""What a disk, a memory card or a download leaves of a lost block. Slices must not contain the
+first (7.4.2), and entropy coding does not produce the second."""
 
 
 class HevcHeaders:
@@ -50,3 +53,14 @@ class HevcHeaders:
                 for message, content in sei_messages(data, begin + 2, end):
                     self._display = displayed(self._display, message, content)
         raise ValueError("no slice")
+
+    def has_blank(self, data: bytes) -> bool:
+        """Return whether a slice of a packet contains a blank block, other than padding."""
+        if not any(blank in data for blank in BLANKS):
+            return False
+        slices = (
+            data[begin:end].rstrip(b"\0\xff")
+            for begin, end in nal_units(data, self._length_bytes)
+            if data[begin] >> 1 & 63 in SLICES
+        )
+        return any(blank in unit for unit in slices for blank in BLANKS)

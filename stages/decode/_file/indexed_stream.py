@@ -13,10 +13,11 @@ from pipeline.errors import SourceError
 from stages.decode._error_text import named
 from stages.decode._file.container import frame_rate, open_video
 from stages.decode._file.demuxer import Demuxer
-from stages.decode._file.losses import UNREADABLE
+from stages.decode._file.losses import CUT_OFF, UNREADABLE
 from stages.decode._file.packet_index import PacketIndex
 from stages.decode._file.packet_table import PacketTable
 from stages.decode._file.timestamps import frame_ticks, rising, to_ns
+from stages.decode._file.truncation import is_truncated
 from stages.decode._file.unnumbered_gaps import find_gaps, first_affected, pictures_are_wrong
 from stages.decode._options import VideoOptions
 from stages.decode._video.decoder import Picture, PictureDecoder
@@ -25,6 +26,8 @@ __all__ = ["IndexedStream"]
 
 RESYNCHRONIZED = frozenset({"matroska", "webm", "flv"})
 """Containers whose demuxers resume at the next valid position after damaged data."""
+WITHOUT_LENGTHS = frozenset({"mpegts", "mpeg", "hevc"})
+"""Containers of HEVC that do not state how long a picture is."""
 SET_BACK_S = 1
 """Backward step above which the clock counts as reset, s."""
 
@@ -76,7 +79,7 @@ class IndexedStream:
                 f"{self.demuxer.stream.codec_context.name} were tried); copy it again or convert "
                 "it with ffmpeg"
             )
-        self.damage = self.table.damage()
+        self.damage |= self.table.damage()
         self.index = self._order(first)
         return first
 
@@ -123,13 +126,25 @@ class IndexedStream:
     def _read_packets(self) -> Picture | None:
         """Read all packets, and decode up to the first picture."""
         table, decoder, first = self.table, self._decoder(), None
+        keyframe = packet = None
         try:
             for packet in self.demuxer.survey():
                 table.add(packet)
+                if table.headers[-1].entry:
+                    keyframe = packet
                 if first is None:
                     first = _first(decoder.decode(len(table), packet, table.headers[-1]))
         except av.error.FFmpegError as error:
             self._stage.warn(f"the file cannot be read to its end: {error.strerror}")
+        stream, max_pixels = self.demuxer.stream, self._options.max_pixels
+        if (
+            keyframe is not None
+            and packet is not None
+            and stream.codec_context.name == "hevc"
+            and self.container in WITHOUT_LENGTHS
+            and is_truncated(stream, keyframe, packet, max_pixels=max_pixels)
+        ):
+            self.damage[len(table) - 1] = CUT_OFF
         return first or _first(decoder.drain())
 
     def _order(self, first: Picture) -> PacketIndex:

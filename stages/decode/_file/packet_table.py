@@ -71,6 +71,7 @@ class PacketTable:
         self._headers = StreamHeaders(context.name, context.extradata)
         self._flagged: list[bool] = []
         self._corrupt: list[int] = []
+        self._blank: list[int] = []
         self._positions: list[int] = []
         self._sizes: list[int] = []
         self._field = 0
@@ -111,6 +112,8 @@ class PacketTable:
             return
         if packet.is_corrupt:
             self._corrupt.append(len(self))
+        if self._headers.has_blank(packet):
+            self._blank.append(len(self))
         if packet.pts is not None and (self._last_pts is None or packet.pts > self._last_pts):
             self._last_pts, self.last_duration = packet.pts, packet.duration or 0
         self._positions.append(-1 if packet.pos is None else packet.pos)
@@ -186,13 +189,14 @@ class PacketTable:
         return places
 
     def damage(self) -> dict[int, str]:
-        """Return the packets that the container reports as damaged, with the reason.
+        """Return the packets that are blank in part or reported as damaged, with the reason.
 
         MPEG transport streams have continuity counters, and FFmpeg flags the packet before an
         incomplete one. The counters also break where recordings were joined; nothing is missing
         there, and a keyframe follows each time.
         """
         behind = [place + 1 for place in self._corrupt if place + 1 < len(self)]
-        if all(self.keyframe[place : place + 2].any() for place in behind):
-            return {}
-        return dict.fromkeys(behind, PARTS_MISSING)
+        # Of two separate fields, the first one of the same frame is flagged.
+        after = [place + (place - 1 not in self.pairs) for place in behind]
+        joined = all(self.keyframe[place : place + 1].any() for place in after)
+        return dict.fromkeys(self._blank if joined else self._blank + behind, PARTS_MISSING)

@@ -131,6 +131,11 @@ class VideoReader(RecordingReader):
             if indexed.index.timed and indexed.resynchronizes:
                 # The truncation may have damaged the last packet.
                 indexed.damage[len(indexed.table) - 1] = CUT_OFF
+        elif indexed.container == "avi" and stated_s and rate and stated_s - end_s > 1.5 / rate:
+            warn(
+                f"the header says {stated_s:.2f} s, but its last frame ends at {end_s:.2f} s; AVI "
+                "has no timestamps, so after frames that are missing, times are too early"
+            )
 
     def _stated_count(self) -> int:
         """Return the number of displayed frames by the header, if it is reliable (MP4), else 0.

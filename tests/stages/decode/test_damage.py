@@ -12,7 +12,8 @@ import av
 import numpy as np
 import pytest
 
-from tests.support.damaged_media import lossy, overwrite, remux, without
+from stages.decode._bitstream.hevc import HevcHeaders
+from tests.support.damaged_media import TS_PACKET, lossy, overwrite, remux, without
 from tests.support.media import (
     Reported,
     full_decode,
@@ -191,6 +192,75 @@ def test_a_transport_stream_that_lost_parts(
     got = delivered(lossy(whole, tmp_path / "a.ts", every), truth, reported)
     assert 3 < len(got) < COUNT
     assert reported.losses
+
+
+@pytest.fixture(scope="module")
+def hevc(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[int, np.ndarray]]:
+    """A film whose decoder notices no damage, with pictures of several kB, and those decoded."""
+    options = {"preset": "ultrafast", "qp": "12", "x265-params": f"{X264}:bframes=0:log-level=none"}
+    path = tmp_path_factory.mktemp("films") / "grainy.mp4"
+    write_video(path, map(grainy, range(COUNT)), codec="libx265", options=options)
+    return path, dict(enumerate(f.to_ndarray(format="rgb24") for f in full_decode(path)))
+
+
+def position(path: Path, number: int) -> int:
+    """Return where a packet begins in a file, bytes."""
+    with av.open(str(path)) as container:
+        return [packet.pos or 0 for packet in container.demux(video=0)][number]
+
+
+@pytest.mark.parametrize("byte", [b"\0", b"\xff"])
+def test_a_blank_sector_in_hevc(hevc: Any, byte: bytes, tmp_path: Path) -> None:
+    path, truth = hevc
+    data, at, reported = bytearray(path.read_bytes()), position(path, 25) + 500, Reported()
+    data[at : at + 512] = byte * 512
+    (tmp_path / "a.mp4").write_bytes(data)
+    assert delivered(tmp_path / "a.mp4", truth, reported) == {*range(25), *range(2 * GROUP, COUNT)}
+    assert [what for what, _ in reported.losses] == ["frames 25-39"]
+
+
+def test_padding_is_no_blank_sector() -> None:
+    headers, start = HevcHeaders(b""), b"\0\0\1"
+    picture, filler = start + b"\2\1data", start + b"\x4c\1" + b"\xff" * 999 + b"\x80"
+    assert not headers.has_blank(picture + bytes(999) + filler)
+    assert headers.has_blank(picture + bytes(999) + b"data")
+
+
+def test_a_single_loss_in_a_keyframe_is_not_where_recordings_were_joined(
+    hevc: Any, tmp_path: Path
+) -> None:
+    path, truth = hevc
+    whole = remux(path, tmp_path / "whole.ts")
+    data, at = whole.read_bytes(), position(whole, GROUP) + 20 * TS_PACKET
+    (tmp_path / "a.ts").write_bytes(data[:at] + data[at + TS_PACKET :])
+    got = delivered(tmp_path / "a.ts", truth, Reported())
+    assert got == {*range(GROUP), *range(2 * GROUP, COUNT)}
+
+
+@pytest.mark.parametrize("last", [GROUP, 25])
+@pytest.mark.parametrize("suffix", ["ts", "hevc"])
+def test_a_recording_in_hevc_that_was_cut_off(
+    hevc: Any, suffix: str, last: int, tmp_path: Path
+) -> None:
+    path, truth = hevc
+    whole, cut = remux(path, tmp_path / f"whole.{suffix}"), tmp_path / f"a.{suffix}"
+    within = position(whole, last + 1) - 5 * TS_PACKET
+    for end, losses in ((position(whole, last), []), (within, [f"frame {last}"])):
+        reported = Reported()
+        cut.write_bytes(whole.read_bytes()[:end])
+        assert delivered(cut, truth, reported) == set(range(last))
+        assert [what for what, _ in reported.losses] == losses
+
+
+def test_frames_that_are_missing_from_an_avi_shift_its_times(tmp_path: Path) -> None:
+    whole = write_video(tmp_path / "whole.avi", map(numbered, range(COUNT)), **MAKES["mpeg4"])
+    data, begin, end = bytearray(whole.read_bytes()), position(whole, 25), position(whole, 28)
+    data[begin:end] = bytes(end - begin)
+    (tmp_path / "a.avi").write_bytes(data)
+    for path, count in ((whole, 0), (tmp_path / "a.avi", 1)):
+        reported = Reported()
+        read(path, reported=reported).close()
+        assert sum("times are too early" in text for text in reported.warnings) == count
 
 
 @pytest.mark.parametrize("name", ["h264-b", "hevc", "av1", "mpeg2", "mpeg4", "vp9"])
