@@ -39,6 +39,7 @@ class Server:
         self.clients: set[asyncio.StreamWriter] = set()
         self.muted: set[asyncio.StreamWriter] = set()
         self.full: list[socket.socket] = []
+        self.first_began: float | None = None
 
     async def serve(self) -> None:
         await self.listen()
@@ -165,9 +166,14 @@ class Server:
         """Send the film in real time, again and again where it loops."""
         options = self.options
         sequence, sent, began = 0, 0, time.monotonic()
+        joined = began
+        if options.moves_on:
+            began = self.first_began = self.first_began or began
         for turn in range(1 << 30 if options.loop else 1):
             for picture in film.pictures[options.skip if turn == 0 and faulty else 0 :]:
                 due_s = (turn * film.lasts_s + picture.at_s) / (options.speed if faulty else 1)
+                if began + due_s < joined:
+                    continue
                 late = began + due_s - time.monotonic()
                 await asyncio.sleep(max(0.0, late))
                 if writer.is_closing():
@@ -295,6 +301,7 @@ def main() -> None:
     add("--host", default="127.0.0.1")
     add("--port", type=int, default=8554, help="0: any that is free")
     add("--loop", action="store_true", help="play it again and again")
+    add("--moves-on", action="store_true", help="later connections begin where it is by then")
     add(
         "--still", type=int, default=0, metavar="PICTURES", help="show the first one so much longer"
     )
