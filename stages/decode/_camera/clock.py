@@ -14,7 +14,7 @@ AHEAD_NS = 2_000_000_000
 BURST_NS = 10_000_000_000
 """The same for the first frames of a stream, which may be old and arrive together."""
 LEAST_STEP_NS = 5_000_000
-"""Step of the timestamps while they are that far ahead, ns."""
+"""Step of the timestamps while they are as far ahead as allowed, ns."""
 GAIN_NS = 100_000_000
 """Further lead that is more than jitter, ns."""
 GAINS, GAINS_APART_NS = 5, 1_000_000_000

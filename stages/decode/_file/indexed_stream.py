@@ -26,8 +26,6 @@ __all__ = ["IndexedStream"]
 
 RESYNCHRONIZED = frozenset({"matroska", "webm", "flv"})
 """Containers whose demuxers resume at the next valid position after damaged data."""
-WITHOUT_LENGTHS = frozenset({"mpegts", "mpeg", "hevc"})
-"""Containers of HEVC that do not state how long a picture is."""
 SET_BACK_S = 1
 """Backward step above which the clock counts as reset, s."""
 
@@ -136,13 +134,12 @@ class IndexedStream:
                     first = _first(decoder.decode(len(table), packet, table.headers[-1]))
         except av.error.FFmpegError as error:
             self._stage.warn(f"the file cannot be read to its end: {error.strerror}")
-        stream, max_pixels = self.demuxer.stream, self._options.max_pixels
         if (
             keyframe is not None
             and packet is not None
-            and stream.codec_context.name == "hevc"
-            and self.container in WITHOUT_LENGTHS
-            and is_truncated(stream, keyframe, packet, max_pixels=max_pixels)
+            and is_truncated(
+                self.demuxer.stream, keyframe, packet, max_pixels=self._options.max_pixels
+            )
         ):
             self.damage[len(table) - 1] = CUT_OFF
         return first or _first(decoder.drain())

@@ -16,6 +16,8 @@ from av.video.stream import VideoStream
 
 __all__ = ["is_truncated"]
 
+WITHOUT_LENGTHS = frozenset({"mpegts", "mpeg", "hevc"})
+"""Containers of HEVC that do not state how long a picture is."""
 FOLLOWING = (b"\x55" * 64, b"\xaa" * 64)
 """Two continuations of the data, without a start code."""
 
@@ -26,12 +28,15 @@ def is_truncated(
     """Return whether the decoded picture of a packet depends on the bytes after it.
 
     Args:
-        stream: Stream of the packets, with start codes between its NAL units.
+        stream: Stream of the packets. For other codecs and containers the result is False: there,
+            the decoder or the demuxer notices.
         keyframe: Last keyframe up to the packet, for its parameter sets. The decoder replaces other
             references by gray pictures, which does not change how it reads the data.
         packet: The packet to test.
         max_pixels: Largest frame for which memory is allocated, px.
     """
+    if stream.codec_context.name != "hevc" or stream.container.format.name not in WITHOUT_LENGTHS:
+        return False
     before = [] if keyframe is packet else [bytes(keyframe)]
     one, other = (
         _decoded(stream, [*before, bytes(packet) + following], max_pixels)
