@@ -7,7 +7,7 @@ kinds of faults are those of `benchmarks.disconnects`, with `--between` seconds 
 to the next. A row a kind:
 
 - places in the end (bar: 1), and the share of all keyframes that the first one has a pose for;
-- the connections that have a keyframe in it, of all;
+- the connections that have a keyframe in it, of all: one that shows nothing new has none;
 - the distance of its cameras from the true path, which shows a wrong join;
 - threads, file descriptors and memory of all processes, medians of the second and the last quarter.
 """

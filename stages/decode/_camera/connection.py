@@ -52,8 +52,8 @@ GAPS_LEFT_TO_DECODER = {"tcp": NOTICING, "udp": frozenset({"mjpeg"})}
 """Codecs, by transport, whose pictures are decoded despite a gap in the numbers of the packets.
 
 FFmpeg passes incomplete pictures on, except those of Motion JPEG. The decoder of HEVC rarely
-notices, and that of H.264 misses about one in 200. Over TCP, that is the lesser risk: some cameras
-leave gaps although nothing is lost."""
+notices, and that of H.264 missed 16 of 2218 lost packets. Over TCP, that is the lesser risk: some
+cameras leave gaps although nothing is lost."""
 HELD_S = 0.25
 """Longest time that the decoder's threads may hold a picture, s: each one holds another."""
 USUAL_FPS = 30.0
