@@ -196,7 +196,7 @@ class PacketTable:
         there, and a keyframe follows each time.
         """
         behind = [place + 1 for place in self._corrupt if place + 1 < len(self)]
-        # Of two separate fields, the first one of the same frame is flagged.
-        after = [place + (place - 1 not in self.pairs) for place in behind]
-        joined = all(self.keyframe[place : place + 1].any() for place in after)
+        # If fields are separate packets, the flag is only half a frame early.
+        least = 0 if self.pairs else 1
+        joined = all(self.keyframe[place + least : place + 2].any() for place in behind)
         return dict.fromkeys(self._blank if joined else self._blank + behind, PARTS_MISSING)
