@@ -45,12 +45,11 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-import av
 import numpy as np
 import pyarrow.parquet as pq
 
 from benchmarks.continued import measured
-from benchmarks.live_films import FOLDER, VARIED, Filmed, filmed
+from benchmarks.live_films import FOLDER, VARIED, Filmed, filmed, to_and_fro
 from benchmarks.live_run import CLOUD, TRAJECTORY, State, Usage, Watched, watched
 from benchmarks.live_score import (
     GRACE_S,
@@ -68,7 +67,6 @@ from benchmarks.live_score import (
 )
 from pipeline.contract import Array
 from tests.support.paths import ROOT
-from tests.support.scenes import encode
 from tests.support.scenes.live import FILMS
 
 HEADS = [
@@ -283,21 +281,9 @@ def cuts(options: argparse.Namespace) -> None:
             print("| " + " | ".join(cells) + " |", flush=True)
 
 
-def to_and_fro(folder: Path) -> Path:
-    """Return a film that can be repeated without a cut."""
-    path = folder / "to-and-fro.mp4"
-    if not path.exists():
-        with av.open(str(filmed("arc", folder).path)) as film:
-            images = [frame.to_ndarray(format="rgb24") for frame in film.decode(video=0)]
-        unfinished = folder / "unfinished-to-and-fro.mp4"
-        encode(unfinished, [*images, *images[::-1]], bframes=0)
-        unfinished.replace(path)
-    return path
-
-
 def loop(options: argparse.Namespace) -> None:
     """Follow a film without an end, and print what stays and what grows."""
-    film, seconds = to_and_fro(options.folder), 60 * options.minutes
+    film, seconds = to_and_fro("arc", options.folder), 60 * options.minutes
     out = options.folder / "runs" / film.stem
     run = watched(film, out, seconds, *options.words, files=(), every_s=1.0, loop=True)
     live = [usage for usage in run.usage if usage.at_s <= seconds]

@@ -22,7 +22,7 @@ from tests.support.scenes.rolling import rolling
 from tests.support.scenes.staged import Staged
 from tests.support.stereo_scenes import BASELINE_M, right_of
 
-__all__ = ["FOLDER", "VARIED", "Filmed", "filmed", "surface"]
+__all__ = ["FOLDER", "VARIED", "Filmed", "filmed", "surface", "to_and_fro"]
 
 FOLDER = Path(tempfile.gettempdir()) / "reel3d-live"
 DRIFTING, NARROW = "drifting", 616
@@ -136,6 +136,18 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
         return Filmed(name=name, path=video, **arrays)
 
 
+def to_and_fro(name: str, folder: Path, width: int = 640, codec: str = "libx264") -> Path:
+    """Return a film followed by its reverse, which can be repeated without a cut."""
+    path = folder / f"{name}-to-and-fro-{width}-{codec}.mp4"
+    if not path.exists():
+        images = _resized(filmed(name, folder), width, width * 9 // 16)
+        quiet = {"x265-params": "log-level=none"} if codec == "libx265" else {}
+        unfinished = path.with_name(f"unfinished-{path.name}")
+        encode(unfinished, [*images, *images[::-1]], bframes=0, codec=codec, options=quiet)
+        unfinished.replace(path)
+    return path
+
+
 def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     """Return one of the `VARIED` films, after writing it if it is not there."""
     slower = 1.25 if name == REPEATED else 1.0
@@ -143,7 +155,7 @@ def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     if not video.exists():
         unfinished = video.with_name(f"unfinished-{video.name}")
         if name == DRIFTING:
-            images = _narrowed(film)
+            images = _resized(film, NARROW, 360)
         elif name.startswith(STEREO):
             images = _pairs(film)
         else:
@@ -161,10 +173,10 @@ def _varied(film: Filmed, name: str, video: Path) -> Filmed:
     )
 
 
-def _narrowed(film: Filmed) -> list[Array]:
+def _resized(film: Filmed, width: int, height: int) -> list[Array]:
     with av.open(str(film.path)) as source:
         frames = source.decode(video=0)
-        return [one.to_ndarray(format="rgb24", width=NARROW, height=one.height) for one in frames]
+        return [one.to_ndarray(format="rgb24", width=width, height=height) for one in frames]
 
 
 def _pairs(film: Filmed) -> list[Array]:

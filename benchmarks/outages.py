@@ -22,9 +22,7 @@ import subprocess
 import time
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
-import av
 import numpy as np
 import psutil
 import pyarrow.parquet as pq
@@ -32,40 +30,20 @@ import pyarrow.parquet as pq
 from benchmarks.camera import began_at, watch
 from benchmarks.disconnects import KINDS, misbehave
 from benchmarks.live import places
-from benchmarks.live_films import FOLDER, filmed
+from benchmarks.live_films import FOLDER, filmed, to_and_fro
 from benchmarks.live_run import PATIENCE_S, TRAJECTORY, Processes, Watched
 from pipeline.contract import Array
 from tests.support.rtsp_server import Loopback
-from tests.support.scenes import encode
 from tests.support.scenes.alignment import trajectory_error
 from tests.support.scenes.live import FILMS
 
-FORMATS: dict[str, tuple[int, dict[str, Any]]] = {
-    "h264": (640, {}),
-    "larger": (960, {}),
-    "hevc": (640, {"codec": "libx265", "options": {"x265-params": "log-level=none"}}),
-    "smaller": (480, {}),
-}
+FORMATS = ((640, "libx264"), (960, "libx264"), (640, "libx265"), (480, "libx264"))
 """Width and encoder of each stream; all but the first are for the kind `changed`."""
 FPS = 30
 WARM_S = 20.0
 """Time before the first fault."""
 UNCERTAIN_S = 0.15
 """Error of a frame's time within which its true pose is searched for."""
-
-
-def streams(name: str, folder: Path, count: int) -> list[Path]:
-    """Return a film to and fro in the first `count` formats."""
-    paths = [folder / f"{name}-to-and-fro-{label}.mp4" for label in FORMATS][:count]
-    for path, (width, settings) in zip(paths, FORMATS.values(), strict=False):
-        if not path.exists():
-            with av.open(str(filmed(name, folder).path)) as film:
-                size = {"width": width, "height": width * 9 // 16}
-                images = [f.to_ndarray(format="rgb24", **size) for f in film.decode(video=0)]
-            unfinished = path.with_name(f"unfinished-{path.name}")
-            encode(unfinished, [*images, *images[::-1]], bframes=0, **settings)
-            unfinished.replace(path)
-    return paths
 
 
 def held(command: subprocess.Popen[str], processes: Processes) -> tuple[int, int, float]:
@@ -94,7 +72,8 @@ def distances_m(centers: Array, film_s: Array, path: Array) -> Array:
 
 def row(kind: str, options: argparse.Namespace) -> str:
     """Lose the camera in one way, and return what became of its place."""
-    films = streams(options.film, options.folder, len(FORMATS) if kind == "changed" else 1)
+    formats = FORMATS if kind == "changed" else FORMATS[:1]
+    films = [to_and_fro(options.film, options.folder, *one) for one in formats]
     out = options.folder / "runs" / f"outages-{kind}"
     shutil.rmtree(out, ignore_errors=True)
     connected_at, usage = list[float](), list[tuple[int, int, float]]()
