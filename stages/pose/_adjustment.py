@@ -24,6 +24,7 @@ __all__ = [
     "LOSS_SCALE_PX",
     "MEDIANS",
     "ROUGHLY_CONVERGED",
+    "ROUGH_STEPS",
     "STEADY",
     "adjust",
     "focal_deviation",

@@ -35,6 +35,7 @@ from stages.pose._initialization import (
     only_turns,
     pairs_to_begin,
     repair_beginning,
+    unmixed,
 )
 from stages.pose._late_masks import without_overlay
 from stages.pose._lenses import Lenses
@@ -69,6 +70,10 @@ __all__ = ["GrowingModels"]
 
 JOINED_AGAIN = 6
 """Number of keyframes between two attempts to join places."""
+AFTER_GAP = 30
+"""Number of points that must locate the first keyframe of a shot in a place, as in COLMAP. With
+fewer, the shot begins a place that may be joined later. Measured on a walk with outages: with 21
+and 22, a wall was taken for the one beside it."""
 WATCHED = 16
 """Number of keyframes that must show that the camera moves, and not something large before it."""
 TURNED_BACK = 2
@@ -359,7 +364,7 @@ class GrowingModels(PlaceMapper):
                 # Matches with early images would make the trajectory jump.
                 pairs = [pair for pair in pairs if pair.j != row or row - pair.i <= RECENT]
         goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
-        if not (goes_on or closed or self._returns_to(copy(place.model), keyframes, pairs, row)):
+        if not (goes_on or closed or self._is_found_again(place, keyframes, pairs, row)):
             return False
         mapper = self._located(place, keyframes, pairs, row)
         if mapper is None:
@@ -411,6 +416,16 @@ class GrowingModels(PlaceMapper):
         place.adjustment = None
         close_loop(place.model, loop)
         return True
+
+    def _is_found_again(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> bool:
+        """Return whether a keyframe that does not continue a place can be located in it."""
+        model = copy(place.model)
+        if not self._returns_to(model, keyframes, pairs, row):
+            return False
+        known_shot = keyframes.shot[row] in keyframes.shot[place.rows]
+        return known_shot or model.image(row + 1).num_points3D >= AFTER_GAP
 
     def _returns_to(
         self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -478,7 +493,10 @@ class GrowingModels(PlaceMapper):
         known = keyframes.intrinsics is not None or bool(self._places or self._lenses.lens.fov_deg)
         found: list[InitialModel] = []
         for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
-            place = self._mapped(keyframes, pairs, rows, self._lenses.of(keyframes, guess))
+            mapped = partial(
+                self._mapped, keyframes, pairs, rows, self._lenses.of(keyframes, guess)
+            )
+            place = unmixed(mapped(), partial(mapped, widest=True), pairs)
             # A change would leave the keypoints of those that were found behind.
             if place and not found:
                 again = not self._places or self._readouts.is_stabilized(keyframes, rows[-1])
@@ -493,11 +511,18 @@ class GrowingModels(PlaceMapper):
         return self._attempts.best_of(found)
 
     def _mapped(
-        self, keyframes: Keyframes, pairs: list[Pair], rows: range, cameras: list[Any]
+        self,
+        keyframes: Keyframes,
+        pairs: list[Pair],
+        rows: range,
+        cameras: list[Any],
+        widest: bool = False,
     ) -> PlaceModel | None:
         """Return an adjusted model of some pairs; None if it lacks several of some keyframes."""
         database = fill_database(self.features, cameras, pairs)
-        place = first_model(database, self._angle_deg, self._seed, refine_intrinsics=self._refines)
+        place = first_model(
+            database, self._angle_deg, self._seed, refine_intrinsics=self._refines, widest=widest
+        )
         if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
             return None
         self._converge(place, keyframes)
@@ -546,7 +571,13 @@ class GrowingModels(PlaceMapper):
         """Return one place with the keyframes of both; None if they are two."""
         pairs = pairs_until(self.pairs, row)
         mapper_of = partial(self._mapper, keyframes=keyframes, pairs=pairs)
-        merged = merged_poses(larger, smaller, pairs, mapper_of, self._seed)
+
+        def adjusted(rows: Array, T_camera_world: Array) -> pycolmap.Reconstruction | None:
+            model = self._adjusted(keyframes, rows, T_camera_world, larger.loss_scale_px)
+            second = np.isin(np.arange(len(self.index)), smaller.rows)
+            return model if show_one_place(model, keyframes, second) else None
+
+        merged = merged_poses(larger, smaller, pairs, mapper_of, adjusted)
         if merged is None:
             return None
         both = PlaceModel(self._model(keyframes, *merged), len(merged[0]))
@@ -554,6 +585,7 @@ class GrowingModels(PlaceMapper):
         both.centered_at, both.off_center_px = larger.centered_at, larger.off_center_px
         both.turned = larger.turned or smaller.turned
         self._with_turns(both, keyframes)
-        self._refine(both, keyframes, row)
-        second = np.isin(np.arange(len(self.index)), smaller.rows)
-        return both if show_one_place(both.model, keyframes, second) else None
+        both.loss_scale_px = larger.loss_scale_px
+        self._refine_observations(both, keyframes)
+        self._refine(both, keyframes, row, background=len(both.rows) > SMALL)
+        return both

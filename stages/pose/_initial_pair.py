@@ -25,7 +25,7 @@ LEAST_TRIALS = 30
 
 
 def initial_pairs(
-    database: pycolmap.Database, *, inliers: int, angle_deg: float, seed: int
+    database: pycolmap.Database, *, inliers: int, angle_deg: float, seed: int, widest: bool = False
 ) -> Iterator[tuple[tuple[int, int], float]]:
     """Yield each pair that meets the constraints, then those that meet relaxed ones.
 
@@ -34,6 +34,8 @@ def initial_pairs(
         inliers: Minimum number of matches that fit the relative pose.
         angle_deg: Minimum of their median triangulation angle.
         seed: Seed of RANSAC.
+        widest: Whether pairs far apart in time come first, at any angle that is allowed. A wrong
+            relative pose may have a larger angle than the right one.
 
     Yields:
         The ids of its images, and the minimum angle that it meets, in degrees.
@@ -52,8 +54,11 @@ def initial_pairs(
         )
 
     counts, tried = _match_counts(database), set[tuple[tuple[int, int], float]]()
+    if widest:
+        counts = dict(sorted(counts.items(), key=lambda item: min(item[0]) - max(item[0])))
     for fewer, narrower in RELAXATIONS:
-        least, least_deg = inliers // fewer, angle_deg / narrower
+        least = inliers // fewer
+        least_deg = angle_deg / (RELAXATIONS[-1][1] if widest else narrower)
         for pair, count in counts.items():
             if count < least or (pair, least_deg) in tried:
                 continue

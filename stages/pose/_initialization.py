@@ -44,6 +44,7 @@ __all__ = [
     "only_turns",
     "pairs_to_begin",
     "repair_beginning",
+    "unmixed",
 ]
 
 FIRST, NEWEST = 5, 6
@@ -133,18 +134,29 @@ class Attempts:
 
 
 def first_model(
-    database: pycolmap.Database, angle_deg: float, seed: int, *, refine_intrinsics: bool
+    database: pycolmap.Database,
+    angle_deg: float,
+    seed: int,
+    *,
+    refine_intrinsics: bool,
+    widest: bool = False,
 ) -> PlaceModel | None:
     """Return a model whose initial pair has at least this angle if possible, or None.
 
     An unknown focal length is estimated from the initial pair. That fails on a straight way, and
     the one of the database is then the start. Where it diverges, it keeps that value if it is
-    likely: with one that is far too long, a pan looks like a walk along a wall.
+    likely: with one that is far too long, a pan looks like a walk along a wall. For `widest`
+    see `initial_pairs`.
     """
     camera = database.read_all_cameras()[-1]
     start = camera.mean_focal_length() / max(camera.width, camera.height)
     mapped = partial(
-        map_beginning, database, seed=seed, inliers=INITIAL_INLIERS, angle_deg=angle_deg
+        map_beginning,
+        database,
+        seed=seed,
+        inliers=INITIAL_INLIERS,
+        angle_deg=angle_deg,
+        widest=widest,
     )
     if not (camera.has_prior_focal_length or is_fisheye(camera)):
         model = mapped(refine_intrinsics=refine_intrinsics, from_guess=False)
@@ -157,6 +169,21 @@ def first_model(
     if model is not None and refine_intrinsics and has_diverged(start, model):
         model = mapped(refine_intrinsics=False) if start <= LIKELY_FOCAL[1] else None
     return None if model is None else PlaceModel(model, model.num_reg_images())
+
+
+def unmixed(
+    place: PlaceModel | None, another: Callable[[], PlaceModel | None], pairs: list[Pair]
+) -> PlaceModel | None:
+    """Return a first model, or `another` one if only that agrees with the matches.
+
+    Two views of a distant wall have a second, wrong relative pose, which later images inherit.
+    Measured on a walk ahead: with 3 of 10 initial pairs, and the path was then up to 3 m off.
+    """
+    if place is None or not agreement(posed_features(place.model), pairs).mixed:
+        return place
+    other = another()
+    sound = other is not None and InitialModel.of(other, pairs, known_lens=False).convincing
+    return other if sound else place
 
 
 def repair_beginning(

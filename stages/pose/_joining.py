@@ -22,11 +22,11 @@ from stages.pose._matching import Pair
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "DEVIATION",
+    "LEAST_POINTS",
     "PosedKeyframes",
-    "common_world",
     "in_one_world",
     "pairs_to_join",
-    "similarity",
     "triangulated",
 ]
 
@@ -122,7 +122,7 @@ def in_one_world(
     within = [pair for pair in pairs if posed.second[pair.i] == posed.second[pair.j]]
     apart = triangulated(posed, features, within, seed=seed)
     target, source, depth = _common_points(apart, posed, pairs)
-    found = similarity(source, target, depth, seed=seed)
+    found = _similarity(source, target, depth, seed=seed)
     if found is None:
         return None
     poses = posed.T_camera_world.copy()
@@ -132,7 +132,7 @@ def in_one_world(
     return replace(posed, second=np.zeros_like(posed.second), T_camera_world=poses)
 
 
-def similarity(source: Array, target: Array, depth: Array, *, seed: int) -> Any:
+def _similarity(source: Array, target: Array, depth: Array, *, seed: int) -> Any:
     """Return the `Sim3d` from one world to another; None if too few common points agree on one.
 
     Args:
@@ -148,24 +148,6 @@ def similarity(source: Array, target: Array, depth: Array, *, seed: int) -> Any:
     options.random_seed = seed
     found = pycolmap.estimate_sim3d_robust(source, target, options)
     return None if found is None or found["num_inliers"] < LEAST_POINTS else found["tgt_from_src"]
-
-
-def common_world(one: pycolmap.Reconstruction, other: pycolmap.Reconstruction, seed: int) -> Any:
-    """Return the similarity from the world of one model to the other's; None if there is none.
-
-    Both hold some of the same images, whose keypoints have points in either.
-    """
-    pairs: dict[tuple[int, int], float] = {}
-    for image_id in set(one.reg_image_ids()) & set(other.reg_image_ids()):
-        here, there = one.image(image_id), other.image(image_id)
-        pose = there.cam_from_world()
-        for a, b in zip(here.points2D, there.points2D, strict=True):
-            if a.has_point3D() and b.has_point3D():
-                depth = (pose * other.points3D[b.point3D_id].xyz)[2]
-                pairs[a.point3D_id, b.point3D_id] = float(depth)
-    source = np.array([one.points3D[a].xyz for a, _ in pairs])
-    target = np.array([other.points3D[b].xyz for _, b in pairs])
-    return similarity(source, target, np.array([*pairs.values()]), seed=seed)
 
 
 def triangulated(

@@ -161,6 +161,7 @@ def map_beginning(
     inliers: int,
     angle_deg: float,
     from_guess: bool,
+    widest: bool = False,
 ) -> pycolmap.Reconstruction | None:
     """Return the largest model of a few images, without distortion; None if there is none.
 
@@ -168,6 +169,7 @@ def map_beginning(
     the first model may be a poor one. A prior focal length stays.
     With `from_guess`, the initial pair uses a focal length that is no prior as well. COLMAP would
     estimate one from those two images, which do not determine it if the camera moves straight.
+    For `widest` see `initial_pairs`.
     """
     options = _incremental_options(seed=seed, refine_intrinsics=refine_intrinsics)
     options.ba_refine_focal_length &= not has_prior(database.read_all_cameras())
@@ -175,7 +177,9 @@ def map_beginning(
     options.mapper.init_min_num_inliers = options.init_num_trials = 1
     posed: set[int] = set()
     with _with_guesses(database, always=from_guess) as models:
-        for pair, angle in initial_pairs(database, inliers=inliers, angle_deg=angle_deg, seed=seed):
+        for pair, angle in initial_pairs(
+            database, inliers=inliers, angle_deg=angle_deg, seed=seed, widest=widest
+        ):
             if not posed.isdisjoint(pair):
                 continue
             options.init_image_id1, options.init_image_id2 = pair

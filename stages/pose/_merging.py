@@ -1,4 +1,9 @@
-"""Brings two growing places that share matches into one world."""
+"""Brings two growing places that share matches into one world.
+
+A few images that are located in both give the similarity, with a scale that is some percent off.
+It is corrected with a model of only the keyframes where both meet, which takes no more time for
+large places than for small ones.
+"""
 
 from __future__ import annotations
 
@@ -9,15 +14,24 @@ from copy import copy
 import numpy as np
 
 from pipeline.contract import Array
-from stages.pose._joining import common_world
-from stages.pose._mapping import Mapper
+from pipeline.errors import later
+from stages._geometry.transforms import invert
+from stages.pose._joining import DEVIATION, LEAST_POINTS
+from stages.pose._mapping import MIN_ANGLE_DEG, Mapper
 from stages.pose._matching import Pair
+from stages.pose._model_arrays import ModelArrays, poses_of
 from stages.pose._place_model import PlaceModel
 
-__all__ = ["matches_between", "merged_poses"]
+pycolmap = later("pycolmap")
+transform = later("scipy.spatial.transform")
+
+__all__ = ["common_world", "matches_between", "merged_poses"]
 
 TRIED, LEAST_COMMON = 10, 2
 """Number of keyframes of one place that are tried in the other model, and that must fit into it."""
+MEETING, BESIDE = 6, 3
+"""Number of keyframes of each place that match the other best, and of those on either side of them,
+that are adjusted together."""
 
 
 def matches_between(one: PlaceModel, other: PlaceModel, pairs: list[Pair]) -> Counter[int]:
@@ -36,29 +50,101 @@ def merged_poses(
     smaller: PlaceModel,
     pairs: list[Pair],
     mapper_of: Callable[[PlaceModel], Mapper],
-    seed: int,
+    adjusted: Callable[[Array, Array], pycolmap.Reconstruction | None],
 ) -> tuple[Array, Array] | None:
     """Return the keyframes [V] of two places, and their poses [V, 4, 4], world to camera.
 
-    Each may know what the other only glimpsed, as through a door: so keyframes of one are added to
-    a copy of the other, whose world then has points in common with the first. None if it has not.
+    Args:
+        larger: One place.
+        smaller: The other. The one that began first keeps its world, see `Views.incremental`.
+        pairs: Verified matches.
+        mapper_of: Returns a mapper that adds keyframes to a place.
+        adjusted: Returns an exact model of some keyframes and their rough poses; None if they do
+            not show one place, which is then the result.
     """
+    first, second = sorted((larger, smaller), key=lambda one: one.rows[0])
+    moved = PlaceModel(copy(second.model), 0)
     for extended, other in ((smaller, larger), (larger, smaller)):
-        model = copy(extended.model)
-        # Not `turned`: places that meet in a turn are split because its points give no scale.
-        mapper = mapper_of(PlaceModel(model, 0))
-        matches = matches_between(extended, other, pairs)
-        common = sum(mapper.register(one + 1) for one, _ in matches.most_common(TRIED))
-        mapper.close()
-        found = common_world(model, other.model, seed) if common >= LEAST_COMMON else None
-        if found is not None:
+        if (found := _roughly_aligned(extended, other, pairs, mapper_of)) is not None:
+            moved.model.transform(found if extended is second else found.inverse())
             break
     else:
         return None
-    # The one that began first keeps its world, as `Views.incremental` promises.
-    first, later = sorted((larger, smaller), key=lambda one: one.rows[0])
-    moved = PlaceModel(copy(later.model), 0)
-    moved.model.transform(found if later is extended else found.inverse())
-    rows = np.concatenate([first.rows, later.rows])
+    rows, poses = _poses_of_both(first, moved)
+    near = np.isin(rows, [*_meeting(first, second, pairs), *_meeting(second, first, pairs)])
+    if (link := adjusted(rows[near], poses[near])) is None:
+        return None
+    to_link, to_first = common_world(moved.model, link), common_world(link, first.model)
+    if to_link is None or to_first is None:
+        return None
+    moved.model.transform(to_first * to_link)
+    return _poses_of_both(first, moved)
+
+
+def common_world(
+    one: pycolmap.Reconstruction, other: pycolmap.Reconstruction
+) -> pycolmap.Sim3d | None:
+    """Return the similarity from the world of one model to the other's; None if there is none.
+
+    Both hold some of the same images, whose keypoints have points in either. These only give the
+    scale: their errors along the rays would tilt a fit to them. Measured on a walk through four
+    rooms: up to 18 cm off with that fit.
+    """
+    ids = sorted(set(one.reg_image_ids()) & set(other.reg_image_ids()))
+    here, there = (poses_of(map(model.image, ids)) for model in (one, other))
+    depths = zip(_depths(one, ids, here), _depths(other, ids, there), strict=True)
+    ratios = [(after / before)[np.isfinite(after / before)] for before, after in depths]
+    if not any(map(len, ratios)):
+        return None
+    scale = float(np.median(np.concatenate(ratios)))
+    # An image without points may be anywhere after an adjustment.
+    weights = np.array([np.sum(np.abs(some / scale - 1) < DEVIATION) for some in ratios])
+    weights[weights < LEAST_POINTS] = 0
+    if np.count_nonzero(weights) < LEAST_COMMON:
+        return None
+    rotations = there[:, :3, :3].transpose(0, 2, 1) @ here[:, :3, :3]
+    R = transform.Rotation.from_matrix(rotations).mean(weights).as_matrix()
+    source, target = (np.average(invert(T)[:, :3, 3], 0, weights) for T in (here, there))
+    return pycolmap.Sim3d(scale, pycolmap.Rotation3d(R), target - scale * R @ source)
+
+
+def _depths(model: pycolmap.Reconstruction, ids: list[int], T_camera_world: Array) -> list[Array]:
+    """Return the depths [N] of the keypoints of images with these poses; NaN without a point."""
+    arrays = ModelArrays.of(model)
+    points = np.vstack([arrays.points, np.full(3, np.nan)])
+    views = np.searchsorted(arrays.image_id, ids).tolist()
+    rows = zip(views, T_camera_world[:, 2], strict=True)
+    return [points[arrays.point[view]] @ z[:3] + z[3] for view, z in rows]
+
+
+def _roughly_aligned(
+    extended: PlaceModel,
+    other: PlaceModel,
+    pairs: list[Pair],
+    mapper_of: Callable[[PlaceModel], Mapper],
+) -> pycolmap.Sim3d | None:
+    """Return `common_world` of two places, from keyframes of the second in a copy of the first.
+
+    Each may know what the other only glimpsed, as through a door, so the order matters.
+    """
+    model = copy(extended.model)
+    # The points of a turn on the spot give no scale.
+    pycolmap.ObservationManager(model).filter_all_points3D(np.inf, MIN_ANGLE_DEG)
+    mapper = mapper_of(PlaceModel(model, 0))
+    matches = matches_between(extended, other, pairs)
+    common = sum(mapper.register(one + 1) for one, _ in matches.most_common(TRIED))
+    mapper.close()
+    return common_world(model, other.model) if common >= LEAST_COMMON else None
+
+
+def _meeting(one: PlaceModel, other: PlaceModel, pairs: list[Pair]) -> Array:
+    """Return the keyframes of the second place around those that match the first."""
+    best = [row for row, _ in matches_between(one, other, pairs).most_common(MEETING)]
+    return other.rows[np.abs(other.rows[:, None] - best).min(axis=1) <= BESIDE]
+
+
+def _poses_of_both(one: PlaceModel, other: PlaceModel) -> tuple[Array, Array]:
+    """Return the keyframes of two places in order, and their poses."""
+    rows = np.concatenate([one.rows, other.rows])
     order = np.argsort(rows)
-    return rows[order], np.concatenate([first.T_camera_world, moved.T_camera_world])[order]
+    return rows[order], np.concatenate([one.T_camera_world, other.T_camera_world])[order]

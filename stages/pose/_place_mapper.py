@@ -7,7 +7,7 @@ from typing import Any
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
-from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
+from stages.pose._adjustment import CONVERGED, ROUGH_STEPS, ROUGHLY_CONVERGED, solve
 from stages.pose._agreement import NEAR
 from stages.pose._cameras import LensPrior
 from stages.pose._features import Features
@@ -95,6 +95,29 @@ class PlaceMapper:
         """Return the model that the matches and these poses determine."""
         database = fill_database(self.features, self._lenses.of(keyframes), self.pairs)
         return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
+
+    def _adjusted(
+        self, keyframes: Keyframes, rows: Array, T_camera_world: Array, loss_scale_px: float
+    ) -> Any:
+        """Return an exact model of a few keyframes from rough poses, with their lenses."""
+        chosen = set(rows.tolist())
+        pairs = [pair for pair in self.pairs if pair.i in chosen and pair.j in chosen]
+        database = fill_database(self.features, self._lenses.of(keyframes), pairs)
+        place = PlaceModel(triangulate(database, T_camera_world, seed=self._seed, rows=rows), 0)
+        solve(place.model, steps=2 * ROUGH_STEPS, refine_intrinsics=False)
+        # More matches fit now.
+        mapper = self._mapper(place, keyframes, pairs)
+        mapper.complete()
+        mapper.close()
+        self._refine_observations(place, keyframes)
+        solve(
+            place.model,
+            loss_scale_px,
+            refine_intrinsics=False,
+            converged=ROUGHLY_CONVERGED,
+            damped=False,
+        )
+        return place.model
 
     def _correct_features(self, keyframes: Keyframes) -> None:
         self.readouts = self._readouts.of(keyframes)

@@ -115,6 +115,8 @@ class PosedImages:
             bool [C].
         """
         seen = np.flatnonzero(known_from[self.view])
+        if not len(seen):
+            return np.zeros(0, np.bool_)
         depth = self._in_cameras(self.view[seen], self.points[self.point[seen]])[:, 2]
         seen, cell = self._thinned(seen, CELL * float(np.median(depth)))
         others = np.flatnonzero(looked_for_in)
