@@ -50,9 +50,8 @@ class Interrupted:
 
 def largest_error_mm(views: Views, film: Filmed) -> float:
     """Return the largest distance of a camera from its true position."""
-    found, true = views.T_world_camera[:, :3, 3], film.T_world_camera[views.index, :3, 3]
-    aligned = trajectory_error(found, true).alignment(found)
-    return 1000 * float(np.linalg.norm(aligned - true, axis=1).max())
+    true = film.T_world_camera[views.index]
+    return 1000 * trajectory_error(views.T_world_camera, true).largest_m
 
 
 def row(film: Filmed, seed: int, gap_s: float) -> str:

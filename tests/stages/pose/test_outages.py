@@ -49,8 +49,7 @@ def errors_m(film: Staged, *shots: list[int]) -> list[float]:
         ids = np.sort(model.reg_image_ids())
         found = invert(poses_of(map(model.image, ids.tolist())))[:, :3, 3]
         true = film.T_world_camera[frames[ids - 1], :3, 3]
-        aligned = trajectory_error(found, true).alignment(found)
-        errors.append(float(np.linalg.norm(aligned - true, axis=1).max()))
+        errors.append(trajectory_error(found, true).largest_m)
     return errors
 
 

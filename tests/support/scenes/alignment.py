@@ -29,12 +29,14 @@ class TrajectoryError:
     Attributes:
         rmse_m: Root mean square distance after alignment, in the units of the truth.
         percent: The same as a percentage of the length of the true path.
+        largest_m: Largest distance after alignment.
         alignment: What takes the estimate to the truth.
         count: Poses compared.
     """
 
     rmse_m: float
     percent: float
+    largest_m: float
     alignment: Similarity
     count: int
 
@@ -79,11 +81,16 @@ def trajectory_error(
     """
     estimated, true = (p[:, :3, 3] if p.ndim == 3 else p for p in (estimated, true))
     alignment = umeyama(estimated, true, with_scale=with_scale)
-    rmse = float(np.sqrt(((alignment(estimated) - true) ** 2).sum(1).mean()))
+    squares = ((alignment(estimated) - true) ** 2).sum(1)
+    rmse = float(np.sqrt(squares.mean()))
     if length_m is None:
         length_m = float(np.linalg.norm(np.diff(true, axis=0), axis=1).sum())
     return TrajectoryError(
-        rmse_m=rmse, percent=100 * rmse / length_m, alignment=alignment, count=len(true)
+        rmse_m=rmse,
+        percent=100 * rmse / length_m,
+        largest_m=float(np.sqrt(squares.max())),
+        alignment=alignment,
+        count=len(true),
     )
 
 
