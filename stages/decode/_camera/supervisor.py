@@ -89,6 +89,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._breaks = 0
         self._reasons: set[str] = set()
         """Reported reasons why connecting fails in this outage, without their numbers."""
+        self._seen_reasons: set[str] = set()
+        """The same, including those that were not reported."""
         self._slow = False
         """Whether it was reported that decoding cannot keep up."""
         self._lossy = False
@@ -223,6 +225,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             if self._breaks <= MAX_REPORTED_BREAKS or self._reasons:
                 self._report(f"the camera was back after {away_s:.1f} s")
             self._reasons.clear()
+            self._seen_reasons.clear()
         self.segments += 1
 
     def _run(self) -> None:
@@ -355,18 +358,24 @@ class ConnectionSupervisor(LiveFeed[Received]):
             )
             return True
         if connection is not self._delivering:
-            self._explain_outage(connection.trouble, away_s)
+            self._explain_outage(connection, away_s)
         self._hung_connections = [left for left in self._hung_connections if left.is_alive()]
         if len(self._hung_connections) > MAX_HUNG_CONNECTIONS:
             self._report(f"{MAX_HUNG_CONNECTIONS} connections hung; the stream ends there")
             return True
         return False
 
-    def _explain_outage(self, trouble: Trouble, away_s: float) -> None:
-        """Report each reason why a camera stays away once, such as a password that was changed."""
+    def _explain_outage(self, connection: Connection, away_s: float) -> None:
+        """Report each reason why a camera stays away once, such as a password that was changed.
+
+        A camera that restarts fails a single attempt in any way, so other reasons must recur.
+        """
+        trouble = connection.trouble
         reason = re.sub(r"\d+", "", trouble.why)
+        recurs = connection.refused or reason in self._seen_reasons
+        self._seen_reasons.add(reason)
         lasting_s = OUTAGE_S if self._breaks <= MAX_REPORTED_BREAKS else LONG_OUTAGE_S
-        if away_s >= lasting_s and reason not in self._reasons:
+        if recurs and away_s >= lasting_s and reason not in self._reasons:
             self._reasons.add(reason)
             self._report(f"no picture for {away_s:.0f} s, still trying: {trouble}")
 

@@ -353,7 +353,7 @@ def test_it_can_give_up(film: Path) -> None:
 def test_why_a_camera_stays_away_is_reported_once(
     film: Path, reported_breaks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is off, comes back with another password, and then with the old one."""
+    """It is off, hangs up once, comes back with another password, and then with the old one."""
     supervisor = "stages.decode._camera.supervisor"
     monkeypatch.setattr(f"{supervisor}.MAX_REPORTED_BREAKS", reported_breaks)
     monkeypatch.setattr(f"{supervisor}.{'' if reported_breaks else 'LONG_'}OUTAGE_S", 0.3)
@@ -363,6 +363,11 @@ def test_why_a_camera_stays_away_is_reported_once(
         server.kill()
         list(reader.scan())
         time.sleep(1)
+        with socket.create_server(("127.0.0.1", server.port)) as starting:
+            # An attempt first tests whether the port is open.
+            starting.accept()[0].close()
+            with starting.accept()[0] as link:
+                link.recv(4096)
         locked.port = server.port
         with locked:
             time.sleep(1)
