@@ -26,7 +26,16 @@ from stages.pose._epipolar import essential, sampson
 from stages.pose._matching import Pair
 from stages.pose._model_arrays import ModelArrays, poses_of
 
-__all__ = ["NEAR", "Agreement", "PosedFeatures", "agreement", "line_distances_px", "posed_features"]
+__all__ = [
+    "EXPLAINED_PX",
+    "NEAR",
+    "Agreement",
+    "PosedFeatures",
+    "agreement",
+    "line_distances_px",
+    "point_distances_px",
+    "posed_features",
+]
 
 EXPLAINED_PX = 4.0
 """Maximum distance from the prediction at which COLMAP keeps an observation."""
@@ -300,7 +309,8 @@ def agreement(posed: PosedFeatures, pairs: list[Pair]) -> Agreement:
     for pair in pairs:
         i, j = view.get(pair.i), view.get(pair.j)
         if i is not None and j is not None and abs(i - j) <= NEAR:
-            across[min(i, j) : max(i, j)] += _contradicted(posed, i, j, pair.inliers)
+            off = point_distances_px(posed, i, j, pair.inliers)
+            across[min(i, j) : max(i, j)] += np.sum(off > EXPLAINED_PX), np.sum(~np.isnan(off))
             distance_px.append(line_distances_px(posed, i, j, pair.inliers))
             held_out.append(
                 (posed.point[i][pair.inliers[:, 0]] < 0) & (posed.point[j][pair.inliers[:, 1]] < 0)
@@ -342,8 +352,8 @@ def _relief_px(posed: PosedFeatures) -> float:
     return float(np.median(posed.focal_px) * path * np.quantile(off, 1 - RELIEF_SHARE))
 
 
-def _contradicted(posed: PosedFeatures, i: int, j: int, matches: Array) -> tuple[int, int]:
-    """Return the number of matches of views i and j that the points contradict, and predict."""
+def point_distances_px(posed: PosedFeatures, i: int, j: int, matches: Array) -> Array:
+    """Return the distances [M] of matches from where their points predict them; NaN without any."""
     off = np.full(len(matches), np.nan)
     for known, other, side in ((i, j, 0), (j, i, 1)):
         point = posed.point[known][matches[:, side]]
@@ -352,7 +362,7 @@ def _contradicted(posed: PosedFeatures, i: int, j: int, matches: Array) -> tuple
             _residuals_px(posed, other, matches[seen, 1 - side], point[seen]), axis=1
         )
         off[seen] = np.fmin(off[seen], error)
-    return int(np.sum(off > EXPLAINED_PX)), int(np.sum(~np.isnan(off)))
+    return off
 
 
 def _held_out_off(distance_px: Array, held_out: Array) -> float:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from copy import copy, deepcopy
 from dataclasses import astuple, replace
 from functools import partial
-from itertools import takewhile
+from itertools import product, takewhile
 from typing import Any, Self
 
 import numpy as np
@@ -19,6 +19,7 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._adjustment import CONVERGED, ROUGHLY_CONVERGED
+from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import ANY_LENS, FOCAL_GUESSES, LensPrior
 from stages.pose._failure_reasons import why_no_motion
 from stages.pose._features import Features
@@ -40,18 +41,20 @@ from stages.pose._initialization import (
 from stages.pose._late_masks import without_overlay
 from stages.pose._lenses import Lenses
 from stages.pose._loops import (
-    RECENT,
     drifted_loop,
     early_end,
     end_times,
     has_come_back,
+    majority,
     plausible,
+    recent_end,
     returns_to,
     too_short,
+    without_early_end,
 )
-from stages.pose._mapping import GROWN, fill_cache, fill_database
+from stages.pose._mapping import GROWN, Mapper, fill_cache, fill_database
 from stages.pose._matching import Pair, match_new, pack_matches, renumbered, unpack_matches
-from stages.pose._merging import matches_between, merged_poses
+from stages.pose._merging import matches_between, merged
 from stages.pose._pair_selection import RETRIED, pairs_around, pairs_until, partners
 from stages.pose._parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._place_mapper import SMALL, PlaceMapper
@@ -60,7 +63,6 @@ from stages.pose._places import select
 from stages.pose._pose_graph import Loop, close_loop
 from stages.pose._readouts import Readouts
 from stages.pose._refinement import SmoothedImages
-from stages.pose._same_place import show_one_place
 from stages.pose._turns import contradicts_turn, turns_away, turns_on_the_spot
 from stages.pose._views import views_from
 
@@ -71,9 +73,9 @@ __all__ = ["GrowingModels"]
 JOINED_AGAIN = 6
 """Number of keyframes between two attempts to join places."""
 AFTER_GAP = 30
-"""Number of points that must locate the first keyframe of a shot in a place, as in COLMAP. With
-fewer, the shot begins a place that may be joined later. Measured on a walk with outages: with 21
-and 22, a wall was taken for the one beside it."""
+"""`majority` of points that must locate the first keyframe of a shot in a place. With fewer, the
+shot begins a place that may be joined later. Measured on a walk with outages: with 32 points
+against 13, a wall was taken for the one beside it."""
 WATCHED = 16
 """Number of keyframes that must show that the camera moves, and not something large before it."""
 TURNED_BACK = 2
@@ -357,14 +359,13 @@ class GrowingModels(PlaceMapper):
             self._apply_adjustment(place, keyframes, row - 1)
         closed = False
         self._follow_zoom(place, keyframes, pairs, row)
-        xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
-        if loop := drifted_loop(place.model, keyframes, row, pairs, xy, camera, seed=self._seed):
+        if loop := self._loop(place, keyframes, pairs, row):
             closed = self._close(place, keyframes, loop, row)
             if not closed:
                 # Matches with early images would make the trajectory jump.
-                pairs = [pair for pair in pairs if pair.j != row or row - pair.i <= RECENT]
+                pairs = without_early_end(pairs, row)
         goes_on = row - 1 in place.rows and keyframes.shot[row - 1] == keyframes.shot[row]
-        if not (goes_on or closed or self._is_found_again(place, keyframes, pairs, row)):
+        if not (goes_on or closed or self._is_found_again(place.model, keyframes, pairs, row)):
             return False
         mapper = self._located(place, keyframes, pairs, row)
         if mapper is None:
@@ -398,6 +399,20 @@ class GrowingModels(PlaceMapper):
             self._extend_back(place, keyframes, row, TURNED_BACK)
         return True
 
+    def _loop(
+        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> Loop | None:
+        """Return the `drifted_loop` of a keyframe, also of one that continues an earlier shot."""
+        xy, camera = self.features[row].xy, self._lenses.of(keyframes)[row]
+        find = partial(drifted_loop, place.model, keyframes, row, pairs, xy, camera)
+        if keyframes.shot[row] in keyframes.shot[place.rows]:
+            return find(seed=self._seed)
+        loop = find(seed=self._seed, across_shots=True)
+        if loop is None or not plausible(place.model, loop):
+            return None
+        recent, pairs = recent_end(place.model, row), without_early_end(pairs, row)
+        return loop if self._is_found_again(recent, keyframes, pairs, row) else None
+
     def _close(self, place: PlaceModel, keyframes: Keyframes, loop: Loop, row: int) -> bool:
         """Close a loop that drift explains and the images confirm; return True if closed."""
         if too_short(loop, row):
@@ -418,14 +433,14 @@ class GrowingModels(PlaceMapper):
         return True
 
     def _is_found_again(
-        self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int
+        self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
     ) -> bool:
-        """Return whether a keyframe that does not continue a place can be located in it."""
-        model = copy(place.model)
+        """Return whether a keyframe that does not continue a model can be located in it."""
+        known_shot = keyframes.shot[row] in keyframes.shot[np.array(model.reg_image_ids()) - 1]
+        model = copy(model)
         if not self._returns_to(model, keyframes, pairs, row):
             return False
-        known_shot = keyframes.shot[row] in keyframes.shot[place.rows]
-        return known_shot or model.image(row + 1).num_points3D >= AFTER_GAP
+        return known_shot or majority(model, pairs, row) >= AFTER_GAP
 
     def _returns_to(
         self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
@@ -488,14 +503,16 @@ class GrowingModels(PlaceMapper):
 
         Where the camera walks ahead and turns, a wrong focal length to begin with may lead to a
         wrong model that fits nearly as well, and that no later image joins. So others are tried if
-        the matches contradict the model, from the second attempt on.
+        the matches contradict the model, from the second attempt on. After an earlier place, the
+        other is its focal length, which is held until the model is complete.
         """
         known = keyframes.intrinsics is not None or bool(self._places or self._lenses.lens.fov_deg)
         found: list[InitialModel] = []
-        for guess in FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]:
-            mapped = partial(
-                self._mapped, keyframes, pairs, rows, self._lenses.of(keyframes, guess)
-            )
+        guesses = FOCAL_GUESSES[: 1 if known or not self._attempts.failed else None]
+        inherited = self._places and not self._lenses.of(keyframes)[rows[-1]].has_prior_focal_length
+        for guess, held in product(guesses, (False, True) if inherited else (False,)):
+            cameras = self._lenses.of(keyframes, guess)
+            mapped = partial(self._mapped, keyframes, pairs, rows, cameras, held=held)
             place = unmixed(mapped(), partial(mapped, widest=True), pairs)
             # A change would leave the keypoints of those that were found behind.
             if place and not found:
@@ -516,12 +533,12 @@ class GrowingModels(PlaceMapper):
         pairs: list[Pair],
         rows: range,
         cameras: list[Any],
-        widest: bool = False,
+        **options: bool,
     ) -> PlaceModel | None:
         """Return an adjusted model of some pairs; None if it lacks several of some keyframes."""
         database = fill_database(self.features, cameras, pairs)
         place = first_model(
-            database, self._angle_deg, self._seed, refine_intrinsics=self._refines, widest=widest
+            database, self._angle_deg, self._seed, refine_intrinsics=self._refines, **options
         )
         if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
             return None
@@ -554,11 +571,14 @@ class GrowingModels(PlaceMapper):
         """Join the place where the camera is with another one that matches, if they are one."""
         if row < self._tried_join_at + JOINED_AGAIN:
             return
-        here = self._places[-1]
+        here, pairs = self._places[-1], pairs_until(self.pairs, row)
         for place in self._places[:-1]:
             smaller, larger = sorted((place, here), key=lambda one: len(one.rows))
-            if not matches_between(larger, smaller, pairs_until(self.pairs, row)):
+            if not matches_between(larger, smaller, pairs):
                 continue
+            if len(here.rows) < YOUNG and agreement(posed_features(here.model), pairs).doubtful:
+                # Alone, it can still be mapped again.
+                return
             self._tried_join_at = row
             joined = self._joined(keyframes, larger, smaller, row)
             if joined is not None:
@@ -569,23 +589,28 @@ class GrowingModels(PlaceMapper):
         self, keyframes: Keyframes, larger: PlaceModel, smaller: PlaceModel, row: int
     ) -> PlaceModel | None:
         """Return one place with the keyframes of both; None if they are two."""
+        shared = deepcopy(self._lenses)
+        others = [one.model for one in self._places if one is not larger and one is not smaller]
+        shared.share(larger.model, smaller.model, others)
+
+        def mapper_of(place: PlaceModel, pairs: list[Pair]) -> Mapper:
+            return self._mapper(place, keyframes, pairs)
+
+        adjusted = partial(self._adjusted, keyframes, shared.of(keyframes), larger.loss_scale_px)
         pairs = pairs_until(self.pairs, row)
-        mapper_of = partial(self._mapper, keyframes=keyframes, pairs=pairs)
-
-        def adjusted(rows: Array, T_camera_world: Array) -> pycolmap.Reconstruction | None:
-            model = self._adjusted(keyframes, rows, T_camera_world, larger.loss_scale_px)
-            second = np.isin(np.arange(len(self.index)), smaller.rows)
-            return model if show_one_place(model, keyframes, second) else None
-
-        merged = merged_poses(larger, smaller, pairs, mapper_of, adjusted)
-        if merged is None:
+        found = merged(larger, smaller, keyframes, pairs, mapper_of, adjusted)
+        if found is None:
             return None
-        both = PlaceModel(self._model(keyframes, *merged), len(merged[0]))
-        both.bent, both.judged_at = larger.bent, larger.judged_at
+        self._lenses = shared
+        self.pairs = found.pairs + [pair for pair in self.pairs if pair.j > row]
+        both = PlaceModel(self._model(keyframes, found.rows, found.T_camera_world), len(found.rows))
+        # A distortion that is not estimated any more would stay, even if it is wrong.
+        judge = smaller if smaller.bent and not larger.bent else larger
+        both.bent, both.judged_at = judge.bent, judge.judged_at
         both.centered_at, both.off_center_px = larger.centered_at, larger.off_center_px
         both.turned = larger.turned or smaller.turned
         self._with_turns(both, keyframes)
         both.loss_scale_px = larger.loss_scale_px
         self._refine_observations(both, keyframes)
-        self._refine(both, keyframes, row, background=len(both.rows) > SMALL)
+        self._refine(both, keyframes, row, background=len(both.rows) > SMALL, damped=False)
         return both

@@ -140,13 +140,14 @@ def first_model(
     *,
     refine_intrinsics: bool,
     widest: bool = False,
+    held: bool = False,
 ) -> PlaceModel | None:
     """Return a model whose initial pair has at least this angle if possible, or None.
 
     An unknown focal length is estimated from the initial pair. That fails on a straight way, and
     the one of the database is then the start. Where it diverges, it keeps that value if it is
-    likely: with one that is far too long, a pan looks like a walk along a wall. For `widest`
-    see `initial_pairs`.
+    likely: with one that is far too long, a pan looks like a walk along a wall. If `held`, it keeps
+    that value anyway. For `widest` see `initial_pairs`.
     """
     camera = database.read_all_cameras()[-1]
     start = camera.mean_focal_length() / max(camera.width, camera.height)
@@ -158,13 +159,14 @@ def first_model(
         angle_deg=angle_deg,
         widest=widest,
     )
-    if not (camera.has_prior_focal_length or is_fisheye(camera)):
+    if not (held or camera.has_prior_focal_length or is_fisheye(camera)):
         model = mapped(refine_intrinsics=refine_intrinsics, from_guess=False)
         if model is not None:
             likely = LIKELY_FOCAL[0] <= focal_share(model) <= LIKELY_FOCAL[1]
             if likely and model.num_reg_images() >= FIRST - 1:
                 return PlaceModel(model, model.num_reg_images())
     mapped = partial(mapped, from_guess=True)
+    refine_intrinsics &= not held
     model = mapped(refine_intrinsics=refine_intrinsics)
     if model is not None and refine_intrinsics and has_diverged(start, model):
         model = mapped(refine_intrinsics=False) if start <= LIKELY_FOCAL[1] else None

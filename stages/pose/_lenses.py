@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect
+from collections import Counter
 from collections.abc import Iterator
 from copy import copy
 from dataclasses import replace
@@ -37,6 +38,9 @@ ZOOMED = 1 << 24
 and no id may depend on how many arrive together."""
 VARIES = 0.05
 """Range of the logarithm of the focal lengths of a shot that counts as a zoom."""
+SAME_FOCAL, SAME_DISTORTION = 0.025, 0.02
+"""Differences of the logarithm of the focal length, and of the distortion, up to which two shots of
+one place have the same lens. Measured on five keyframes: estimates up to 0.02 off."""
 EXAMINED = 16
 """Number of newest images that must agree with a model for a zoom to begin."""
 
@@ -196,6 +200,24 @@ class Lenses:
         if numbers - self._determined and determines_focal_length(model):
             self._determined |= numbers
 
+    def share(
+        self,
+        larger: pycolmap.Reconstruction,
+        smaller: pycolmap.Reconstruction,
+        others: list[pycolmap.Reconstruction],
+    ) -> None:
+        """Give the shots of two models one camera, as far as their estimates agree.
+
+        The cameras of `others` stay, and so do those that were given or belong to a zoom.
+        """
+        main = larger.cameras[_camera_ids(larger).most_common(1)[0][0]]
+        cameras = {n: model.cameras[n] for model in (smaller, larger) for n in _camera_ids(model)}
+        fixed = {image.camera_id for model in others for image in model.images.values()}
+        fixed |= {self._ids.get(f"shot {shot}") for shot, _, _ in self._changes}
+        for key, number in self._ids.items():
+            if key.startswith("shot") and number in cameras and number not in fixed:
+                self._ids[key] = main.camera_id if _is_same(cameras[number], main) else number
+
     def is_outdated(self, model: pycolmap.Reconstruction, row: int, assumed: int) -> bool:
         """Return whether a new keyframe says more about an unknown focal length than all before.
 
@@ -223,6 +245,18 @@ class Lenses:
         self._ids, self._determined = dict(state["ids"]), set(state["known"])
         self._estimates = {int(number): params for number, params in state["estimates"].items()}
         self._changes = [tuple(change) for change in state["changes"]]
+
+
+def _camera_ids(model: pycolmap.Reconstruction) -> Counter[int]:
+    """Return the number of posed images of each camera."""
+    return Counter(model.image(i).camera_id for i in sorted(model.reg_image_ids()))
+
+
+def _is_same(one: pycolmap.Camera, other: pycolmap.Camera) -> bool:
+    """Return whether two estimated cameras may be one."""
+    zoom = abs(np.log(one.focal_length / other.focal_length))
+    bend = abs(one.params[3] - other.params[3])
+    return bool(one.model == other.model and zoom < SAME_FOCAL and bend < SAME_DISTORTION)
 
 
 def _is_sound(model: pycolmap.Reconstruction, pairs: list[Pair]) -> bool:

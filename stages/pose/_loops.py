@@ -37,10 +37,13 @@ __all__ = [
     "fitted",
     "has_come_back",
     "jumps",
+    "majority",
     "plausible",
+    "recent_end",
     "returns_to",
     "too_short",
     "twins_warning",
+    "without_early_end",
 ]
 
 LOOP = 16
@@ -95,6 +98,7 @@ def drifted_loop(
     camera: pycolmap.Camera,
     *,
     seed: int,
+    across_shots: bool = False,
 ) -> Loop | None:
     """Return the loop that a keyframe closes; None if there is none, or its ends agree.
 
@@ -106,6 +110,7 @@ def drifted_loop(
         xy: Its keypoints, [N, 2] px.
         camera: Its camera.
         seed: Seed of the random choices.
+        across_shots: Whether the recent end may belong to another shot, as before an outage.
     """
     posed, shot = set(model.reg_image_ids()), keyframes.shot
     pairs = [
@@ -113,7 +118,7 @@ def drifted_loop(
         for pair in pairs
         if pair.j == row
         and pair.i + 1 in posed
-        and (row - pair.i > RECENT or shot[pair.i] == shot[row])
+        and (across_shots or row - pair.i > RECENT or shot[pair.i] == shot[row])
     ]
     xy = xy.astype(np.float64)
     distant = [p for p in pairs if p.j - p.i > RECENT]
@@ -221,6 +226,20 @@ def early_end(
     return early, [pair for pair in pairs if pair.j == row and pair.i + 1 in loop.early]
 
 
+def recent_end(model: pycolmap.Reconstruction, row: int) -> pycolmap.Reconstruction:
+    """Return a model of the `RECENT` images before a keyframe."""
+    recent = copy(model)
+    for image_id in model.reg_image_ids():
+        if row + 1 - image_id > RECENT:
+            recent.deregister_frame(image_id)
+    return recent
+
+
+def without_early_end(pairs: list[Pair], row: int) -> list[Pair]:
+    """Return all matches except those of a keyframe with others that are not `RECENT`."""
+    return [pair for pair in pairs if pair.j != row or row - pair.i <= RECENT]
+
+
 def end_times(loop: Loop, keyframes: Keyframes, row: int) -> tuple[int, int]:
     """Return the times at which the loop of a keyframe begins and ends, ns."""
     return int(keyframes.pts_ns[loop.early[0] - 1]), int(keyframes.pts_ns[row])
@@ -243,6 +262,13 @@ def returns_to(
     posed = mapper.locate(row + 1)
     mapper.close()
     return posed and not shows_another_place(model, keyframes, row)
+
+
+def majority(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> int:
+    """Return how many more keypoints of a keyframe fit its pose than match a point elsewhere."""
+    posed = set(model.reg_image_ids())
+    own = [pair for pair in pairs if pair.j == row and pair.i + 1 in posed]
+    return 2 * model.image(row + 1).num_points3D - len(np.unique(_matched_points(model, own)[0]))
 
 
 def twins_warning(pts_ns: tuple[int, int]) -> str:

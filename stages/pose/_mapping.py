@@ -10,7 +10,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
-from stages.pose._adjustment import LOCAL_TRUST_RADIUS
+from stages.pose._adjustment import LOCAL_TRUST_RADIUS, ROUGHLY_CONVERGED
 from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._features import Features
 from stages.pose._fisheye import is_fisheye
@@ -53,6 +53,9 @@ COLMAP always runs all iterations."""
 LOCALLY_CONVERGED = 3e-3
 """The same around a new image, whose points are adjusted again with the next ones. Measured on six
 films, with `LOCAL_TRUST_RADIUS`: the same errors as with `CONVERGED`, in 0.6 of the time."""
+UNDAMPED_STEPS = 15
+"""Maximum number of iterations after two places were joined. Measured on four rooms: 7 cm off, and
+22 cm after the usual adjustment."""
 LOCAL_IMAGES = 10
 """Number of images that are adjusted with a new one. Measured on a walk through four rooms, before
 its loop closes: 0.020 % of the path off, with COLMAP's 6 0.037 %."""
@@ -343,10 +346,17 @@ class Mapper:
         self._mapper.adjust_global_bundle(self._mapping, options)
         self.tidy()
 
-    def refine_in_background(self) -> BackgroundAdjustment:
-        """Begin what `refine` does; `tidy` ends it, once the result was applied."""
+    def refine_in_background(self, *, damped: bool = True) -> BackgroundAdjustment:
+        """Begin what `refine` does; `tidy` ends it, once the result was applied.
+
+        `damped` steps hardly move two parts against each other that few points connect.
+        """
         self.complete()
         options = self._robust(self._options.get_global_bundle_adjustment())
+        if not damped:
+            solver = options.ceres.solver_options
+            solver.initial_trust_region_radius = LOCAL_TRUST_RADIUS
+            solver.function_tolerance, solver.max_num_iterations = ROUGHLY_CONVERGED, UNDAMPED_STEPS
         return BackgroundAdjustment(self._mapper.reconstruction, options)
 
     def tidy(self) -> None:

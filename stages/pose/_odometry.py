@@ -105,7 +105,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 36
+    version = 37
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:

@@ -97,16 +97,22 @@ class PlaceMapper:
         return triangulate(database, T_camera_world, seed=self._seed, rows=rows)
 
     def _adjusted(
-        self, keyframes: Keyframes, rows: Array, T_camera_world: Array, loss_scale_px: float
+        self,
+        keyframes: Keyframes,
+        cameras: list[Any],
+        loss_scale_px: float,
+        rows: Array,
+        T_camera_world: Array,
     ) -> Any:
-        """Return an exact model of a few keyframes from rough poses, with their lenses."""
+        """Return an exact model of a few keyframes from rough poses; `cameras` are those of all."""
         chosen = set(rows.tolist())
         pairs = [pair for pair in self.pairs if pair.i in chosen and pair.j in chosen]
-        database = fill_database(self.features, self._lenses.of(keyframes), pairs)
+        database = fill_database(self.features, cameras, pairs)
         place = PlaceModel(triangulate(database, T_camera_world, seed=self._seed, rows=rows), 0)
         solve(place.model, steps=2 * ROUGH_STEPS, refine_intrinsics=False)
         # More matches fit now.
-        mapper = self._mapper(place, keyframes, pairs)
+        cache = fill_cache(self.features, cameras, pairs)
+        mapper = Mapper(place.model, cache, seed=self._seed, refine_intrinsics=False)
         mapper.complete()
         mapper.close()
         self._refine_observations(place, keyframes)
@@ -262,13 +268,19 @@ class PlaceMapper:
         )
 
     def _refine(
-        self, place: PlaceModel, keyframes: Keyframes, row: int, *, background: bool = False
+        self,
+        place: PlaceModel,
+        keyframes: Keyframes,
+        row: int,
+        *,
+        background: bool = False,
+        damped: bool = True,
     ) -> None:
         """Refine a model as a whole, with the matches up to a keyframe."""
         self._apply_adjustment(place, keyframes, row)
         mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
         if background:
-            place.adjustment = mapper.refine_in_background()
+            place.adjustment = mapper.refine_in_background(damped=damped)
         else:
             mapper.refine()
         mapper.close()

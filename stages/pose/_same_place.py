@@ -19,6 +19,7 @@ from stages.pose._posed_images import PosedImages
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "FOUND",
     "FOUND_IN_ONE",
     "is_confirmed",
     "keep_one_place",
@@ -51,16 +52,19 @@ def keep_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes) -> pyco
     return model
 
 
-def show_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array) -> bool:
+def show_one_place(
+    model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array, least: float = FOUND
+) -> bool:
     """Return whether the images confirm that two groups of keyframes show the same place.
 
     Args:
         model: Model of all keyframes: image id i + 1 is keyframe i.
         keyframes: Keyframes of both groups.
         second: Whether a keyframe belongs to the second group, bool [K].
+        least: Share of the surroundings that must be found.
     """
     posed = PosedImages.of(model, keyframes)
-    return is_confirmed(posed, second[posed.keyframe])
+    return is_confirmed(posed, second[posed.keyframe], least)
 
 
 def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:

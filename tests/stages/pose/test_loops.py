@@ -4,6 +4,7 @@ import threading
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import cv2
 import numpy as np
@@ -18,6 +19,7 @@ from stages.pose._background_adjustment import BackgroundAdjustment
 from stages.pose._colmap_stage import silence_colmap
 from stages.pose._place_model import PlaceModel
 from stages.pose._places import select
+from stages.pose._pose_graph import Loop, close_loop
 from tests.stages.pose.test_growing_models import grown, poses, walked
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import Truth, loop, trajectory_error
@@ -82,6 +84,29 @@ def test_drift_is_distributed_around_a_loop(
     models.add(shown)
     assert trajectory_error(poses(models), true).percent < 0.4
     assert models.twins is None
+
+
+@pytest.mark.slow
+def test_a_loop_is_closed_by_the_first_keyframe_after_an_outage(
+    film: Truth, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The drift is made by closing a loop that does not exist."""
+    rows = [*range(26), 29]
+    shown = keyframes_with(np.stack([film.images[i] for i in rows]))
+    shown = replace(shown, shot=(np.array(rows) > 25).astype(np.int32))
+    models = grown(until(shown, 26))
+    path = poses(models)
+    drifted = path[-1].copy()
+    drifted[:3, 3] += path[1, :3, 3] - path[0, :3, 3]
+    ends = Loop(recent=[26], early=[1], T_drifted_camera=path[-1], T_world_camera=drifted, scale=1)
+    close_loop(models.here, ends)
+    closing = Mock(wraps=close_loop)
+    monkeypatch.setattr(_growing_models, "close_loop", closing)
+    # Images this small have few points.
+    monkeypatch.setattr(_growing_models, "AFTER_GAP", 10)
+    models.add(shown)
+    closing.assert_called_once()
+    assert trajectory_error(poses(models), film.T_world_camera[rows]).percent < 0.3
 
 
 def as_a_file(shown: Keyframes) -> tuple[Views, list[object]]:
