@@ -47,7 +47,7 @@ EXAMINED = 16
 
 def has_zoomed(model: pycolmap.Reconstruction) -> bool:
     """Return whether the images of a model were taken before and after a zoom."""
-    numbers = {model.image(image_id).camera_id for image_id in model.reg_image_ids()}
+    numbers = _camera_ids(model)
     return len(numbers) > 1 and max(numbers) >= ZOOMED
 
 
@@ -191,7 +191,7 @@ class Lenses:
 
     def update(self, model: pycolmap.Reconstruction) -> None:
         """Take over the estimates of a model."""
-        numbers = {model.image(i).camera_id for i in model.reg_image_ids()}
+        numbers = set(_camera_ids(model))
         if not self.lens.fisheye and any(is_fisheye(model.cameras[one]) for one in numbers):
             self.lens = replace(self.lens, fisheye=True)
             self._estimates, self._determined, self._changes = {}, set(), []
