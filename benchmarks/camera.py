@@ -66,9 +66,7 @@ def began_at(server: Loopback, command: subprocess.Popen[str]) -> float:
     while not select.select([server.process.stdout], [], [], 1.0)[0]:
         if command.poll() is not None:
             raise RuntimeError(f"the command ended with exit code {command.returncode}")
-    word, _, at = server.process.stdout.readline().split()
-    assert word == "PLAY"
-    return float(at)
+    return server.played_at()
 
 
 def seen_events(command: subprocess.Popen[str]) -> list[tuple[dict[str, Any], float]]:

@@ -203,6 +203,8 @@ class Server:
                     if writer not in self.muted and n != lost:
                         writer.write(struct.pack(">cBH", b"$", 0, len(head + part)) + head + part)
                     sequence += 1
+                    if options.pause_in and (sent, n) == (options.pause_in[0], 1 + len(parts) // 2):
+                        await asyncio.sleep(options.pause_in[1])
                 sequence += len(picture.payloads) - len(parts)
                 sent += 1
                 await writer.drain()
@@ -288,6 +290,14 @@ class Loopback:
         self.process.stdin.write(f"{word}\n")
         self.process.stdin.flush()
 
+    def played_at(self) -> float:
+        """Wait for the next connection to play; return when it began (`time.time`, s)."""
+        assert self.process is not None
+        assert self.process.stdout is not None
+        word, _, at = self.process.stdout.readline().split()
+        assert word == "PLAY"
+        return float(at)
+
     def url(self, login: str = "", query: str = "") -> str:
         """Return its address; `login` is `user:password`."""
         return f"rtsp://{login + '@' if login else ''}127.0.0.1:{self.port}/live{query}"
@@ -317,6 +327,7 @@ def main() -> None:
     add("--damage", type=int, nargs="*", metavar="PICTURE", help="these arrive broken")
     add("--jump", type=int, nargs=2, metavar=("PICTURES", "S"), help="then its clock is set")
     add("--half", type=int, nargs="*", metavar="PICTURE", help="half of these arrives")
+    add("--pause-in", type=float, nargs=2, metavar=("PICTURE", "S"), help="in the middle of it")
     add("--lose", type=int, nargs="*", default=(), metavar="PICTURE", help="one packet of each")
     add("--renumber", type=int, nargs=2, metavar=("PICTURES", "BY"), help="then its packets")
     add("--answer-after", type=float, default=0.0, metavar="S", help="time to describe the stream")

@@ -54,6 +54,13 @@ GAPS_LEFT_TO_DECODER = {"tcp": NOTICING, "udp": frozenset({"mjpeg"})}
 FFmpeg passes incomplete pictures on, except those of Motion JPEG. The decoder of HEVC rarely
 notices, and that of H.264 missed 16 of 2218 lost packets. Over TCP, that is the lesser risk: some
 cameras leave gaps although nothing is lost."""
+END_UNNOTICED = frozenset({"hevc"})
+"""Codecs whose pictures only count as complete once the next one has arrived.
+
+If a read fails or takes too long, FFmpeg returns the part of a picture that it has, and their
+decoders do not notice that the end is missing."""
+START_CODES = (b"\0\0\1", b"\0\0\0\1")
+"""What a packet of these codecs begins with, unless it continues the previous one."""
 HELD_S = 0.25
 """Longest time that the decoder's threads may hold a picture, s: each one holds another."""
 USUAL_FPS = 30.0
@@ -74,13 +81,16 @@ class StreamFormat:
 class PictureReceiver(Protocol):
     """Destination of the pictures of a connection."""
 
-    def take(self, connection: Connection, picture: Picture, camera_ns: int | None) -> None:
+    def take(
+        self, connection: Connection, picture: Picture, camera_ns: int | None, arrived_ns: int
+    ) -> None:
         """Accept an intact picture; those of an abandoned connection are discarded.
 
         Args:
             connection: Connection that received the picture.
             picture: The decoded picture.
             camera_ns: Timestamp by the camera's clock, ns; None if missing.
+            arrived_ns: Arrival time (`time.monotonic_ns`), without the wait for the next picture.
         """
         ...
 
@@ -134,6 +144,10 @@ class Connection(threading.Thread):
         self.skipped = 0
         """Number of frames that were not decoded because decoding could not keep up."""
         self._catching_up = False
+        self._holds_last = False
+        """Whether each picture waits for the next one; see `END_UNNOTICED`."""
+        self._waited_s = 0.0
+        """Time between the last two packets, s."""
         self.ended = threading.Event()
         self.trouble = Trouble("the camera closed the connection")
         """Why it ended."""
@@ -212,6 +226,7 @@ class Connection(threading.Thread):
         stream = self._video(container)
         base = Fraction(stream.time_base.numerator, stream.time_base.denominator)
         headers = StreamHeaders(stream.codec_context.name, stream.codec_context.extradata)
+        self._holds_last = stream.codec_context.name in END_UNNOTICED
         decoder = self._decoder(stream)
         decoder.wait_for_keyframe()
         intact_at = time.monotonic()
@@ -232,6 +247,8 @@ class Connection(threading.Thread):
                 header = headers.read(packet)
                 lost = log.take_lost_packets()
                 self.lost_packets += lost
+                if self._holds_last and not bytes(memoryview(packet)[:4]).startswith(START_CODES):
+                    decoder.reject_last()
                 if backlog.grows:
                     if not self._catching_up:
                         self._deliver(decoder.drain(), base)
@@ -252,6 +269,8 @@ class Connection(threading.Thread):
                 if not decoder.broken:
                     intact_at = self.last_packet_at
         finally:
+            if self._holds_last and not self._abandoned:
+                decoder.reject_last()
             self._deliver(decoder.drain(), base)
 
     def _packets(self, container: InputContainer, stream: VideoStream) -> Iterator[Packet[Any]]:
@@ -262,10 +281,11 @@ class Connection(threading.Thread):
             try:
                 for packet in container.demux(stream):
                     before, self.last_packet_at = self.last_packet_at, time.monotonic()
+                    self._waited_s = self.last_packet_at - before
                     yield packet
                     # FFmpeg's parser holds every picture until the next one begins. When a read
                     # takes too long, it returns the last one, and then waits as long again.
-                    if self.last_packet_at - before >= read_s >= self.patience_s:
+                    if self._waited_s >= read_s >= self.patience_s:
                         self.trouble = self._silence()
                         return
                 return
@@ -284,7 +304,11 @@ class Connection(threading.Thread):
     ) -> PictureDecoder:
         threads = min(self._threads, 1 + int(HELD_S * self._rate))
         return PictureDecoder(
-            stream, max_pixels=self._options.max_pixels, threads=threads, previous=previous
+            stream,
+            max_pixels=self._options.max_pixels,
+            threads=threads,
+            neighbors=self._holds_last,
+            previous=previous,
         )
 
     def _deliver(self, pictures: Iterator[Picture], base: Fraction) -> None:
@@ -301,7 +325,9 @@ class Connection(threading.Thread):
             self.frames_decoded += 1
             self.last_frame_at = time.monotonic()
             camera_ns = None if picture.pts is None else round(picture.pts * base * 1_000_000_000)
-            self._receiver.take(self, picture, camera_ns)
+            # Pictures that FFmpeg has read ahead arrive at once, but were sent one after another.
+            held_s = max(self._waited_s, 1 / self._rate) if self._holds_last else 0
+            self._receiver.take(self, picture, camera_ns, time.monotonic_ns() - round(1e9 * held_s))
 
     def _video(self, container: InputContainer) -> VideoStream:
         shown = named(self._source)

@@ -132,9 +132,10 @@ class ConnectionSupervisor(LiveFeed[Received]):
         if connection is not None and connection.is_alive():
             connection.join(1.0)
 
-    def take(self, connection: Connection, picture: Picture, camera_ns: int | None) -> None:
+    def take(
+        self, connection: Connection, picture: Picture, camera_ns: int | None, arrived_ns: int
+    ) -> None:
         """Assign an index and a timestamp to a picture, and queue it."""
-        now_ns = time.monotonic_ns()
         with self._lock:
             if connection is not self._current or self.finished:
                 return
@@ -142,9 +143,9 @@ class ConnectionSupervisor(LiveFeed[Received]):
                 return
             if self._delivering is not connection:
                 self._delivering = connection
-                self._begin_segment(connection, now_ns)
-            pts_ns = self._place(camera_ns, now_ns)
-            self._check_delay(connection, (self._clock.time_ns(now_ns) - pts_ns) / 1e9)
+                self._begin_segment(connection, arrived_ns)
+            pts_ns = self._place(camera_ns, arrived_ns)
+            self._check_delay(connection, (self._clock.time_ns(arrived_ns) - pts_ns) / 1e9)
             index, self.received = self.received, self.received + 1
             if self._too_fast(pts_ns):
                 self.skipped += 1
@@ -156,10 +157,10 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self.queue.put(placed, sum(plane.buffer_size for plane in picture.frame.planes))
         self.first_received.set()
 
-    def _place(self, camera_ns: int | None, now_ns: int) -> int:
+    def _place(self, camera_ns: int | None, arrived_ns: int) -> int:
         """Return the timestamp of a frame, and report when the camera's clock is given up."""
         was_by_arrival = self._clock.by_arrival
-        pts_ns = self._clock.place(camera_ns, now_ns)
+        pts_ns = self._clock.place(camera_ns, arrived_ns)
         if self._clock.by_arrival and not was_by_arrival:
             self._report(
                 "the camera's clock keeps running ahead; frames are now timed by their arrival "
@@ -212,7 +213,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._current = None
         connection.abandon(Trouble(why))
 
-    def _begin_segment(self, connection: Connection, now_ns: int) -> None:
+    def _begin_segment(self, connection: Connection, arrived_ns: int) -> None:
         self._clock.begin()
         if connection.stream is not None and connection.stream.fps:
             self._clock.step_ns = round(1e9 / connection.stream.fps)
@@ -221,7 +222,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             self._first_at = time.monotonic()
         else:
             self.reconnects += 1
-            away_s = max(0.0, self._clock.time_ns(now_ns) / 1e9 - self.seconds)
+            away_s = max(0.0, self._clock.time_ns(arrived_ns) / 1e9 - self.seconds)
             if self._breaks <= MAX_REPORTED_BREAKS or self._reasons:
                 self._report(f"the camera was back after {away_s:.1f} s")
             self._reasons.clear()

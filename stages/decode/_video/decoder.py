@@ -97,9 +97,9 @@ class PictureDecoder:
             max_pixels: Largest frame for which memory is allocated, px.
             threads: Number of threads allowed, used for large frames only. A single one uses the
                 least CPU and identifies the damaged packet exactly.
-            neighbors: Whether packets are adjacent in a file. Damage that makes the decoder reject
-                a packet then often starts, undetected, in the previous one, so each picture is held
-                back until the next packet.
+            neighbors: Whether packets are adjacent parts of a file or a byte stream. Damage that
+                makes the decoder reject a packet then often starts, undetected, in the previous
+                one, so each picture is held back until the next packet.
             previous: Decoder that was last used for the stream; both share FFmpeg's context.
         """
         context = self._context = _context_of(stream)
@@ -127,6 +127,10 @@ class PictureDecoder:
     def wait_for_keyframe(self) -> None:
         """Reject all packets up to the next keyframe."""
         self._group.damaged_from, self._group.why = 0, MISSING
+
+    def reject_last(self) -> None:
+        """Count the last packet as incomplete; its picture is only held with `neighbors`."""
+        self._spoil(self._last, PARTS_MISSING)
 
     @property
     def broken(self) -> str:

@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 
 import numpy as np
@@ -52,7 +53,8 @@ def intact(url: str, film: Path, last: int, reported: Reported, **options: objec
     true = [frame.to_ndarray(format="rgb24").astype(int) for frame in full_decode(film)]
     numbers: list[int] = []
     # A stall of a busy machine must not end the connection.
-    with closing(connect(url, reported, read_s=10, connect_s=20, **options)) as reader:
+    options = {"read_s": 10, "connect_s": 20, **options}
+    with closing(connect(url, reported, **options)) as reader:
         for image in (picture.rgb() for picture in reader.scan()):
             numbers.append(number_of(image))
             # Conversions differ by a few levels; a lost packet changes noise by a hundred.
@@ -90,6 +92,42 @@ def test_a_gap_in_the_numbers_although_nothing_is_lost(
         numbers = intact(server.url(), films[codec], 60, Reported(), check_sequence=check)
     # Picture 49 only ends where the next one begins, after the gap.
     assert numbers == [*range(count), 60]
+
+
+@pytest.mark.parametrize("end", ["drop_after", pytest.param("stall_after", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("codec", ["hevc", pytest.param("h264", marks=pytest.mark.slow)])
+def test_a_connection_that_ends_within_a_picture(
+    films: dict[str, Path], codec: str, end: str
+) -> None:
+    reported = Reported()
+    with Loopback(films[codec], half=50, **{end: 51}) as server:
+        assert intact(server.url(), films[codec], 50, reported, read_s=3) == [*range(50)]
+    assert figures(reported)["failed_frames"] == 1
+    assert not any("damaged" in text for text in reported.warnings)
+
+
+@pytest.fixture(scope="module")
+def slow_film(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """HEVC with a picture every second, each of them a keyframe."""
+    options = {"preset": "ultrafast", "qp": "16", "x265-params": "log-level=none:keyint=1"}
+    path = tmp_path_factory.mktemp("slow") / "hevc.mp4"
+    return write_video(path, map(noisy, range(20)), codec="libx265", rate=1, options=options)
+
+
+@pytest.mark.slow
+def test_a_slow_camera_that_pauses_within_a_picture(slow_film: Path) -> None:
+    with Loopback(slow_film, pause_in=(5, 2)) as server:
+        assert intact(server.url(), slow_film, 7, Reported(), read_s=1.5)[-3:] == [4, 6, 7]
+
+
+@pytest.mark.slow
+def test_the_wait_for_the_next_picture_does_not_delay_times(slow_film: Path) -> None:
+    with Loopback(slow_film) as server, closing(connect(server.url())) as reader:
+        assert reader.probe.started_at is not None
+        started_s = datetime.fromisoformat(reader.probe.started_at).timestamp()
+        played_s = server.played_at()
+    # FFmpeg itself holds each picture until the next one begins.
+    assert started_s - played_s == pytest.approx(1, abs=0.5)
 
 
 def test_a_packet_that_is_lost_while_the_stream_is_probed(
