@@ -201,7 +201,8 @@ class Server:
                         *(sequence & 0xFFFF, ticks & 0xFFFFFFFF, 7),
                     )
                     if writer not in self.muted and n != lost:
-                        writer.write(struct.pack(">cBH", b"$", 0, len(head + part)) + head + part)
+                        framed = struct.pack(">cBH", b"$", 0, len(head + part)) + head + part
+                        writer.write(framed * (2 if options.twice == [sent, n] else 1))
                     sequence += 1
                     if options.pause_in and (sent, n) == (options.pause_in[0], 1 + len(parts) // 2):
                         await asyncio.sleep(options.pause_in[1])
@@ -329,6 +330,7 @@ def main() -> None:
     add("--half", type=int, nargs="*", metavar="PICTURE", help="half of these arrives")
     add("--pause-in", type=float, nargs=2, metavar=("PICTURE", "S"), help="in the middle of it")
     add("--lose", type=int, nargs="*", default=(), metavar="PICTURE", help="one packet of each")
+    add("--twice", type=int, nargs=2, metavar=("PICTURE", "PACKET"), help="packets count from 1")
     add("--renumber", type=int, nargs=2, metavar=("PICTURES", "BY"), help="then its packets")
     add("--answer-after", type=float, default=0.0, metavar="S", help="time to describe the stream")
     add("--no-sets", action="store_true", help="do not describe the stream's parameter sets")

@@ -25,6 +25,7 @@ from pipeline.errors import SourceError
 from pipeline.sources import scheme
 from stages.decode._bitstream.headers import StreamHeaders
 from stages.decode._camera.backlog import Backlog
+from stages.decode._camera.duplicates import Duplicates
 from stages.decode._camera.ffmpeg_log import FFmpegLog
 from stages.decode._camera.inputs import Trouble
 from stages.decode._camera.network_camera import NetworkCamera
@@ -54,6 +55,8 @@ GAPS_LEFT_TO_DECODER = {"tcp": NOTICING, "udp": frozenset({"mjpeg"})}
 FFmpeg passes incomplete pictures on, except those of Motion JPEG. The decoder of HEVC rarely
 notices, and that of H.264 missed 16 of 2218 lost packets. Over TCP, that is the lesser risk: some
 cameras leave gaps although nothing is lost."""
+WITH_SLICES = frozenset({"h264", "hevc"})
+"""Codecs in which FFmpeg does not notice `Duplicates`."""
 END_UNNOTICED = frozenset({"hevc"})
 """Codecs whose pictures only count as complete once the next one has arrived.
 
@@ -232,6 +235,8 @@ class Connection(threading.Thread):
         intact_at = time.monotonic()
         self.lost_packets = log.take_lost_packets()
         gaps_spoil = stream.codec_context.name not in GAPS_LEFT_TO_DECODER[self._options.transport]
+        may_double = self._options.transport == "udp" and stream.codec_context.name in WITH_SLICES
+        duplicates = Duplicates() if may_double else None
         suspects = PROBED_PICTURES + self._rate if self.lost_packets else 0
         # A slow camera has sent far fewer.
         suspect_until = intact_at + self._options.read_s
@@ -247,7 +252,9 @@ class Connection(threading.Thread):
                 header = headers.read(packet)
                 lost = log.take_lost_packets()
                 self.lost_packets += lost
-                if self._holds_last and not bytes(memoryview(packet)[:4]).startswith(START_CODES):
+                cut, doubled = duplicates.found_in(bytes(packet)) if duplicates else (False, False)
+                continues = not bytes(memoryview(packet)[:4]).startswith(START_CODES)
+                if self._holds_last and (cut or continues):
                     decoder.reject_last()
                 if backlog.grows:
                     if not self._catching_up:
@@ -261,7 +268,7 @@ class Connection(threading.Thread):
                     decoder = self._decoder(stream, decoder)
                 damage = PARTS_MISSING if packet.is_corrupt else ""
                 gap = lost or (number < suspects and self.last_packet_at < suspect_until)
-                if gap and gaps_spoil:
+                if doubled or (gap and gaps_spoil):
                     # The gap may also have held a reference picture.
                     header, damage = header._replace(reference=True), PARTS_MISSING
                 pictures = decoder.decode(number, packet, header, damage=damage)

@@ -4,7 +4,7 @@ import itertools
 import re
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from pipeline.errors import SourceError
+from stages.decode._camera.duplicates import Duplicates
 from stages.decode._camera.pace import Pace
 from tests.support.cameras import connect, figures, message, segments
 from tests.support.media import Image, Reported, full_decode, number_of, numbered, read, write_video
@@ -187,6 +188,18 @@ def test_a_camera_may_take_longer_to_answer_than_it_may_be_silent(films: dict[st
     assert reported.warnings[0].endswith("it sent nothing for 1 s")
 
 
+@pytest.mark.parametrize("size", [480, 1000, 1460])
+def test_a_duplicate_is_found_anywhere_but_a_pattern_is_none(size: int) -> None:
+    data = b"\0\0\1" + np.random.default_rng(size).bytes(6000)
+    duplicates = Duplicates()
+    # A camera that shows a still image may repeat whole pictures.
+    assert duplicates.found_in(data) == duplicates.found_in(data) == (False, False)
+    for at in range(3, 6000 - size, 97):
+        for copies in (2, 3):
+            repeated = data[:at] + copies * data[at : at + size] + data[at + size :]
+            assert Duplicates().found_in(repeated) == (False, copies == 2), at
+
+
 def test_options_that_do_not_fit() -> None:
     with pytest.raises(SourceError, match="UDP is not encrypted"):
         connect("rtsps://127.0.0.1:1/live", transport="udp")
@@ -247,18 +260,24 @@ def test_a_redirect_may_add_encryption_but_not_remove_it(relay: tuple[Ports, Pat
     assert "redirects to another protocol" in message(down, ca_file=str(certificate))
 
 
+@contextmanager
+def over_udp(folder: Path, film: Path, **faults: object) -> Iterator[str]:
+    """Relay a camera with some faults over UDP only; yield the address."""
+    ports = Ports.free()
+    with Loopback(film, **faults) as camera:
+        paths = {"live": {"source": camera.url(), "rtspTransport": "tcp", "sourceOnDemand": True}}
+        with mediamtx(folder, ports, rtspTransports=["udp"], paths=paths):
+            yield f"rtsp://127.0.0.1:{ports.rtsp}/live"
+
+
 @pytest.mark.mediamtx
 @pytest.mark.slow
 def test_a_camera_that_only_sends_over_udp(
     films: dict[str, Path], relay: tuple[Ports, Path], tmp_path: Path
 ) -> None:
-    ports = Ports.free()
-    url = f"rtsp://127.0.0.1:{ports.rtsp}/live"
-    with Loopback(films["hevc"], lose=80) as camera:
-        paths = {"live": {"source": camera.url(), "rtspTransport": "tcp", "sourceOnDemand": True}}
-        with mediamtx(tmp_path, ports, rtspTransports=["udp"], paths=paths):
-            assert "does not send over TCP (461); set decode.transport=udp" in message(url)
-            numbers = intact(url, films["hevc"], 95, Reported(), transport="udp")
+    with over_udp(tmp_path, films["hevc"], lose=80) as url:
+        assert "does not send over TCP (461); set decode.transport=udp" in message(url)
+        numbers = intact(url, films["hevc"], 95, Reported(), transport="udp")
     assert numbers[-8:] == [78, 79, *range(90, 96)]
     tcp_only = f"rtsp://127.0.0.1:{relay[0].rtsp}/live"
     assert "set decode.transport=tcp" in message(tcp_only, transport="udp")
@@ -269,10 +288,15 @@ def test_a_camera_that_only_sends_over_udp(
 def test_over_udp_a_gap_counts_even_if_the_decoder_of_h264_notices_nothing(
     films: dict[str, Path], tmp_path: Path
 ) -> None:
-    ports = Ports.free()
-    url = f"rtsp://127.0.0.1:{ports.rtsp}/live"
-    with Loopback(films["h264"], renumber=(80, 1)) as camera:
-        paths = {"live": {"source": camera.url(), "rtspTransport": "tcp", "sourceOnDemand": True}}
-        with mediamtx(tmp_path, ports, rtspTransports=["udp"], paths=paths):
-            numbers = intact(url, films["h264"], 90, Reported(), transport="udp")
+    with over_udp(tmp_path, films["h264"], renumber=(80, 1)) as url:
+        numbers = intact(url, films["h264"], 90, Reported(), transport="udp")
     assert numbers[-2:] == [78, 90]
+
+
+@pytest.mark.mediamtx
+@pytest.mark.slow
+@pytest.mark.parametrize("packet", [1, 3])
+def test_a_packet_that_arrives_twice(films: dict[str, Path], tmp_path: Path, packet: int) -> None:
+    with over_udp(tmp_path, films["hevc"], twice=(80, packet)) as url:
+        numbers = intact(url, films["hevc"], 90, Reported(), transport="udp")
+    assert numbers[-2:] == [79, 90]
