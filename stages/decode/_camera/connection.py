@@ -55,8 +55,8 @@ GAPS_LEFT_TO_DECODER = {"tcp": NOTICING, "udp": frozenset({"mjpeg"})}
 FFmpeg passes incomplete pictures on, except those of Motion JPEG. The decoder of HEVC rarely
 notices, and that of H.264 missed 16 of 2218 lost packets. Over TCP, that is the lesser risk: some
 cameras leave gaps although nothing is lost."""
-WITH_SLICES = frozenset({"h264", "hevc"})
-"""Codecs in which FFmpeg does not notice `Duplicates`."""
+MAY_DUPLICATE = {"tcp": frozenset[str](), "udp": frozenset({"h264", "hevc"})}
+"""Codecs, by transport, that are examined for `Duplicates`."""
 END_UNNOTICED = frozenset({"hevc"})
 """Codecs whose pictures only count as complete once the next one has arrived.
 
@@ -228,15 +228,15 @@ class Connection(threading.Thread):
         """
         stream = self._video(container)
         base = Fraction(stream.time_base.numerator, stream.time_base.denominator)
-        headers = StreamHeaders(stream.codec_context.name, stream.codec_context.extradata)
-        self._holds_last = stream.codec_context.name in END_UNNOTICED
+        codec, transport = stream.codec_context.name, self._options.transport
+        headers = StreamHeaders(codec, stream.codec_context.extradata)
+        self._holds_last = codec in END_UNNOTICED
         decoder = self._decoder(stream)
         decoder.wait_for_keyframe()
         intact_at = time.monotonic()
         self.lost_packets = log.take_lost_packets()
-        gaps_spoil = stream.codec_context.name not in GAPS_LEFT_TO_DECODER[self._options.transport]
-        may_double = self._options.transport == "udp" and stream.codec_context.name in WITH_SLICES
-        duplicates = Duplicates() if may_double else None
+        gaps_spoil = codec not in GAPS_LEFT_TO_DECODER[transport]
+        duplicates = Duplicates() if codec in MAY_DUPLICATE[transport] else None
         suspects = PROBED_PICTURES + self._rate if self.lost_packets else 0
         # A slow camera has sent far fewer.
         suspect_until = intact_at + self._options.read_s

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from pipeline.errors import SourceError
+from stages.decode._camera.connection import MAY_DUPLICATE
 from stages.decode._camera.duplicates import Duplicates
 from stages.decode._camera.pace import Pace
 from tests.support.cameras import connect, figures, message, segments
@@ -188,6 +189,16 @@ def test_a_camera_may_take_longer_to_answer_than_it_may_be_silent(films: dict[st
     assert reported.warnings[0].endswith("it sent nothing for 1 s")
 
 
+@pytest.mark.slow
+def test_a_later_packet_that_arrives_twice(
+    films: dict[str, Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # This server has no UDP, and MediaMTX would turn the duplicate into a gap.
+    monkeypatch.setitem(MAY_DUPLICATE, "tcp", MAY_DUPLICATE["udp"])
+    with Loopback(films["hevc"], twice=(50, 3)) as server:
+        assert intact(server.url(), films["hevc"], 60, Reported()) == [*range(50), 60]
+
+
 @pytest.mark.parametrize("size", [480, 1000, 1460])
 def test_a_duplicate_is_found_anywhere_but_a_pattern_is_none(size: int) -> None:
     data = b"\0\0\1" + np.random.default_rng(size).bytes(6000)
@@ -295,8 +306,7 @@ def test_over_udp_a_gap_counts_even_if_the_decoder_of_h264_notices_nothing(
 
 @pytest.mark.mediamtx
 @pytest.mark.slow
-@pytest.mark.parametrize("packet", [1, 3])
-def test_a_packet_that_arrives_twice(films: dict[str, Path], tmp_path: Path, packet: int) -> None:
-    with over_udp(tmp_path, films["hevc"], twice=(80, packet)) as url:
+def test_a_first_packet_that_arrives_twice(films: dict[str, Path], tmp_path: Path) -> None:
+    with over_udp(tmp_path, films["hevc"], twice=(80, 1)) as url:
         numbers = intact(url, films["hevc"], 90, Reported(), transport="udp")
     assert numbers[-2:] == [79, 90]
