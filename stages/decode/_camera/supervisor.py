@@ -12,6 +12,7 @@ import random
 import re
 import threading
 import time
+from collections import deque
 from dataclasses import dataclass, replace
 
 from pipeline.contract import Source, Warn
@@ -89,8 +90,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._breaks = 0
         self._reasons: set[str] = set()
         """Reported reasons why connecting fails in this outage, without their numbers."""
-        self._seen_reasons: set[str] = set()
-        """The same, including those that were not reported."""
+        self._last_reasons: deque[str] = deque(maxlen=2)
+        """Reasons of the last attempts, reported or not; two may alternate."""
         self._slow = False
         """Whether it was reported that decoding cannot keep up."""
         self._lossy = False
@@ -226,7 +227,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             if self._breaks <= MAX_REPORTED_BREAKS or self._reasons:
                 self._report(f"the camera was back after {away_s:.1f} s")
             self._reasons.clear()
-            self._seen_reasons.clear()
+            self._last_reasons.clear()
         self.segments += 1
 
     def _run(self) -> None:
@@ -373,8 +374,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
         """
         trouble = connection.trouble
         reason = re.sub(r"\d+", "", trouble.why)
-        recurs = connection.refused or reason in self._seen_reasons
-        self._seen_reasons.add(reason)
+        recurs = connection.refused or reason in self._last_reasons
+        self._last_reasons.append(reason)
         lasting_s = OUTAGE_S if self._breaks <= MAX_REPORTED_BREAKS else LONG_OUTAGE_S
         if recurs and away_s >= lasting_s and reason not in self._reasons:
             self._reasons.add(reason)

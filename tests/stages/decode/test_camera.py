@@ -353,24 +353,29 @@ def test_it_can_give_up(film: Path) -> None:
 def test_why_a_camera_stays_away_is_reported_once(
     film: Path, reported_breaks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is off, hangs up once, comes back with another password, and then with the old one."""
+    """It comes back with another password, then the old one, and hangs up once at each start."""
     supervisor = "stages.decode._camera.supervisor"
     monkeypatch.setattr(f"{supervisor}.MAX_REPORTED_BREAKS", reported_breaks)
     monkeypatch.setattr(f"{supervisor}.{'' if reported_breaks else 'LONG_'}OUTAGE_S", 0.3)
     monkeypatch.setattr(f"{supervisor}.REFUSED_S", 0.1)
     reported, locked = Reported(), Loopback(film, user="admin", password="new")
-    with Loopback(film) as server, closing(connect(server.url("admin:old"), reported)) as reader:
-        server.kill()
-        list(reader.scan())
+
+    def hang_up_once(port: int) -> None:
         time.sleep(1)
-        with socket.create_server(("127.0.0.1", server.port)) as starting:
+        with socket.create_server(("127.0.0.1", port)) as starting:
             # An attempt first tests whether the port is open.
             starting.accept()[0].close()
             with starting.accept()[0] as link:
                 link.recv(4096)
+
+    with Loopback(film) as server, closing(connect(server.url("admin:old"), reported)) as reader:
+        server.kill()
+        list(reader.scan())
+        hang_up_once(server.port)
         locked.port = server.port
         with locked:
             time.sleep(1)
+        hang_up_once(server.port)
         server.start()
         assert list(islice(reader.scan(), 5))
     *_, off, password, back = reported.warnings
