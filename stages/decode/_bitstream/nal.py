@@ -13,8 +13,10 @@ from stages.decode._bitstream.picture import NOT_TURNED, DisplayProperties, Turn
 from stages.decode._placement import Orientation
 from stages.decode._stereo import Packing
 
-__all__ = ["displayed", "length_bytes_of", "nal_units", "payload", "sei_messages"]
+__all__ = ["START_CODE", "displayed", "length_bytes_of", "nal_units", "payload", "sei_messages"]
 
+START_CODE = b"\0\0\1"
+"""What precedes each NAL unit of a byte stream (H.264, annex B)."""
 FRAME_PACKING, DISPLAY_ORIENTATION = 45, 47
 LAYOUTS = {3: "side_by_side", 4: "top_bottom"}
 SEI_BYTES = 4096
@@ -48,10 +50,10 @@ def nal_units(data: bytes, length_bytes: int) -> Iterator[tuple[int, int]]:
             if begin < at:
                 yield begin, min(at, size)
         return
-    at = data.find(b"\0\0\1")
+    at = data.find(START_CODE)
     while 0 <= at < size - 3:
         begin = at + 3
-        at = data.find(b"\0\0\1", begin)
+        at = data.find(START_CODE, begin)
         if at != begin:
             yield begin, size if at < 0 else at
 

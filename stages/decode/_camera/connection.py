@@ -24,6 +24,7 @@ from pipeline.contract import Source
 from pipeline.errors import SourceError
 from pipeline.sources import scheme
 from stages.decode._bitstream.headers import StreamHeaders
+from stages.decode._bitstream.nal import START_CODE
 from stages.decode._camera.backlog import Backlog
 from stages.decode._camera.duplicates import Duplicates
 from stages.decode._camera.ffmpeg_log import FFmpegLog
@@ -62,7 +63,7 @@ END_UNNOTICED = frozenset({"hevc"})
 
 If a read fails or takes too long, FFmpeg returns the part of a picture that it has, and their
 decoders do not notice that the end is missing."""
-START_CODES = (b"\0\0\1", b"\0\0\0\1")
+START_CODES = (START_CODE, b"\0" + START_CODE)
 """What a packet of these codecs begins with, unless it continues the previous one."""
 HELD_S = 0.25
 """Longest time that the decoder's threads may hold a picture, s: each one holds another."""

@@ -7,13 +7,14 @@ copy shows in the data.
 
 from __future__ import annotations
 
+from stages.decode._bitstream.nal import START_CODE
+
 __all__ = ["Duplicates"]
 
 FRAGMENT_BYTES = (480, 1500)
 """Range of the size of a packet that holds a part of a slice, other than the last part."""
 PROBE_BYTES = 16
 """Length of the pieces that are looked for; fewer bytes may be equal by chance."""
-START_CODE = b"\0\0\1"
 
 
 class Duplicates:
