@@ -255,7 +255,7 @@ class Overlay(Message):
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False)
 class Scores(Message):
-    """Scores of labels for windows of one clip, as computed by a network."""
+    """Scores of labels for windows of one clip, as computed by a network; one frame has none."""
 
     clip: str
     """Name of the clip of the `Frames` that was scored."""

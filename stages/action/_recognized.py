@@ -85,6 +85,8 @@ class Recognized:
 
     def push(self, scores: Scores) -> list[Segment]:
         """Add the scores of the next clip; return the segments that are now final."""
+        if not len(scores.score):
+            return []
         if scores.shot != self._shot:
             self._close_all()
             self._shot, self._until_ns = scores.shot, int(scores.start_ns[0])

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract import Context, Frames, Scores
+from pipeline.contract import Array, Context, Frames, Scores
 from stages._networks.batching import Batches
 from stages._networks.learned_stage import LearnedStage
-from stages.recognize._windows import WindowOptions, crops, windows
+from stages.recognize._windows import Window, WindowOptions, crops, windows
 
 __all__ = ["Recognizer"]
 
@@ -45,9 +46,13 @@ class Recognizer(LearnedStage[C]):
         self._warned = False
 
     def score_clip(self, frames: Frames, labels: tuple[str, ...]) -> Scores | None:
-        """Return the scores of a clip's windows; None for a single frame or if none is finite."""
+        """Return the scores of a clip's windows; None if none of them is finite.
+
+        A single frame has no windows. Its scores are passed on nevertheless, since it may end the
+        shot of a camera, and `action` then reports what is still open.
+        """
         if len(frames.pts_ns) < 2:
-            return None
+            return self._scores(frames, [], np.zeros((0, len(labels)), np.float32), labels)
         if len(frames.pts_ns) < self._frames and not self._warned:
             self._warned = True
             self.warn(
@@ -70,12 +75,17 @@ class Recognizer(LearnedStage[C]):
             )
         if not known.any():
             return None
+        return self._scores(frames, list(compress(chosen, known)), score[known], labels)
+
+    def _scores(
+        self, frames: Frames, chosen: list[Window], score: Array, labels: tuple[str, ...]
+    ) -> Scores:
         return Scores(
             clip=frames.clip,
             shot=frames.shot,
-            start_ns=np.array([w.start_ns for w in chosen], np.int64)[known],
-            end_ns=np.array([w.end_ns for w in chosen], np.int64)[known],
-            score=np.ascontiguousarray(score[known], np.float32),
+            start_ns=np.array([w.start_ns for w in chosen], np.int64),
+            end_ns=np.array([w.end_ns for w in chosen], np.int64),
+            score=np.ascontiguousarray(score, np.float32),
             label=labels,
             model=self._checkpoint.id,
         )

@@ -4,6 +4,7 @@ import json
 import pickle
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -520,7 +521,20 @@ def test_a_short_clip_is_stretched_with_one_warning_and_one_frame_says_nothing(
     assert len(warnings) == 1
     assert "looks at 6 frames" in warnings[0]
     assert "sample.clip_frames=6" in warnings[0]
-    assert stage.process(film(1)) is None
+    assert stage.process(film(1)).score.shape == (0, len(LABELS))
+
+
+def test_actions_are_reported_when_a_camera_is_lost_after_a_full_clip(
+    checkpoints: Callable[[str], Path], opened: Opened
+) -> None:
+    recognizer = opened("video_transformer", checkpoint=str(checkpoints("videomae")))
+    options = options_of("action", "recognized")(recognized_from=0.01, recognized_s=0)
+    action = find("action", "recognized")(options)
+    full = film(6)
+    last = replace(clip_of(full.images[-1:], full.pts_ns[-1:]), overlap=1, ends_shot=True)
+    held, reported = (action.process(recognizer.process(clip), clip) for clip in (full, last))
+    assert held is None
+    assert (reported.start_ns.tolist(), reported.end_ns.tolist()) == ([0], [full.pts_ns[-1]])
 
 
 def test_scores_that_are_no_numbers_are_lost_and_told(tmp_path: Path, opened: Opened) -> None:
