@@ -1,6 +1,6 @@
 """A worker of a live camera is killed: how soon events, clouds and splats go on.
 
-    python -m benchmarks.kills [--runner cluster]
+    python -m benchmarks.kills [--runner cluster] [--speed 1]
 
 The film of four rooms of `benchmarks.live` is served over RTSP, and each kind of worker is
 killed in a run of its own while the place grows. Printed is the time until the next picture has
@@ -11,6 +11,9 @@ way. The place continues if it still begins with the same keyframe, and has late
 On a cluster, pictures reach `preview.jpg` without passing the other stages. Printed instead is the
 longest time in which one of the stages of the events saved no snapshot, which they do with every
 clip. Several workers are killed in a run, one after the other.
+
+A machine that is too slow for the film writes the cloud rarely anyway: the first row is without a
+kill, and `--speed 0.4` makes the camera move more slowly.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ import re
 import subprocess
 import tempfile
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import numpy as np
@@ -38,6 +42,7 @@ BEFORE_S, AFTER_S = 8.0, 25.0
 EVENT_STAGES = ("action.motion", "track.overlap", "export.frames")
 """The last one shares its worker with the exporter of the events, which does not get every clip."""
 KILLS_A_RUN, BETWEEN_S = 4, 9.0
+NONE = "none"
 
 
 def written_s(folder: Path) -> list[float]:
@@ -53,13 +58,27 @@ def written_s(folder: Path) -> list[float]:
     return [at_s[1] if len(at_s) > 1 else math.inf for at_s in later]
 
 
-def wait_for_cloud(server: Loopback, command: subprocess.Popen[str], out: Path) -> None:
-    """Wait until the run folder has a cloud."""
-    began_at(server, command)
-    while not (out / CLOUD).exists():
-        if command.poll() is not None:
-            raise RuntimeError(f"the command ended with exit code {command.returncode}")
-        time.sleep(LOOK_S)
+@contextmanager
+def growing(out: Path, speed: float, *words: str) -> Iterator[subprocess.Popen[str]]:
+    """Yield a command that follows the film and has a cloud; its log is beside the run folder."""
+    if speed != 1:
+        words += ("decode.clock=arrival",)
+    log = out.with_suffix(".log")
+    with Loopback(filmed("corridor").path, speed=speed) as server, log.open("w") as stderr:
+        command = watch(server.url(), out, *words, stderr=stderr.fileno())
+        try:
+            began_at(server, command)
+            while not (out / CLOUD).exists():
+                if command.poll() is not None:
+                    raise RuntimeError(f"the command failed: {log.read_text()}")
+                time.sleep(LOOK_S)
+            yield command
+        finally:
+            # They would otherwise write to the folder while it is removed.
+            actors = Processes(command).actors() if command.poll() is None else []
+            command.kill()
+            psutil.wait_procs(actors, timeout=30)
+            command.communicate()
 
 
 def longest_pauses_s(paths: list[Path]) -> list[float]:
@@ -71,46 +90,38 @@ def longest_pauses_s(paths: list[Path]) -> list[float]:
     return pauses.tolist()
 
 
-def cluster_rows(first: int, out: Path) -> list[str]:
-    """Kill the actors from number `first` on; return the rows of the table."""
+def cluster_rows(first: int, out: Path, speed: float) -> list[str]:
+    """Kill no actor, then those from number `first` on; return the rows of the table."""
     rows: list[str] = []
     log = out.with_suffix(".log")
-    with Loopback(filmed("corridor").path) as server, log.open("w") as stderr:
-        command = watch(server.url(), out, "--runner", "cluster", stderr=stderr.fileno())
-        try:
-            wait_for_cloud(server, command, out)
-            snapshots = [next(out.glob(f".reel3d/snapshots/{name}/*/")) for name in EVENT_STAGES]
-            for actor in Processes(command).actors()[first : first + KILLS_A_RUN]:
-                before, logged = np.loadtxt(out / TRAJECTORY)[:, 0], len(log.read_text())
+    with growing(out, speed, "--runner", "cluster") as command:
+        snapshots = [next(out.glob(f".reel3d/snapshots/{name}/*/")) for name in EVENT_STAGES]
+        for actor in [None, *Processes(command).actors()][first : first + KILLS_A_RUN]:
+            before, logged = np.loadtxt(out / TRAJECTORY)[:, 0], len(log.read_text())
+            if actor is not None:
                 actor.kill()
-                cloud_s, *events_s = longest_pauses_s([out / CLOUD, *snapshots])
-                after = np.loadtxt(out / TRAJECTORY)[:, 0]
-                name = ", ".join(re.findall("a worker of (.+) died", log.read_text()[logged:]))
-                continues = "yes" if after[0] == before[0] and after[-1] > before[-1] else "no"
-                rows.append(f"| {name} | {max(events_s):.1f} | {cloud_s:.1f} | - | {continues} |")
-        finally:
-            # They would otherwise write to the folder while it is removed.
-            actors = Processes(command).actors() if command.poll() is None else []
-            command.kill()
-            psutil.wait_procs(actors, timeout=30)
-            command.communicate()
+            cloud_s, *events_s = longest_pauses_s([out / CLOUD, *snapshots])
+            after = np.loadtxt(out / TRAJECTORY)[:, 0]
+            name = ", ".join(re.findall("a worker of (.+) died", log.read_text()[logged:]))
+            name = name or (NONE if actor is None else "not noticed")
+            continues = "yes" if after[0] == before[0] and after[-1] > before[-1] else "no"
+            rows.append(f"| {name} | {max(events_s):.1f} | {cloud_s:.1f} | - | {continues} |")
     return rows
 
 
-def row(worker: str, out: Path) -> str:
+def row(worker: str, out: Path, speed: float) -> str:
     """Kill a worker a while after the first cloud; return the row of the table."""
-    with Loopback(filmed("corridor").path) as server:
-        command = watch(server.url(), out, "--quiet", "export.preview.every_s=0")
+    with growing(out, speed, "export.preview.every_s=0") as command:
+        time.sleep(BEFORE_S)
+        before = np.loadtxt(out / TRAJECTORY)[:, 0]
         try:
-            wait_for_cloud(server, command, out)
-            time.sleep(BEFORE_S)
-            before = np.loadtxt(out / TRAJECTORY)[:, 0]
-            Processes(command).kill(worker)
-            cells = [f"{at_s:.1f}" for at_s in written_s(out)]
-            after = np.loadtxt(out / TRAJECTORY)[:, 0]
-        finally:
-            command.kill()
-            command.communicate()
+            if worker != NONE:
+                Processes(command).kill(worker)
+        except LookupError:
+            # The splats only get the time that is left, even to load their library.
+            return f"| {worker} | not started yet | | | |"
+        cells = [f"{at_s:.1f}" for at_s in written_s(out)]
+        after = np.loadtxt(out / TRAJECTORY)[:, 0]
     continues = after[0] == before[0] and after[-1] > before[-1] + AFTER_S / 5
     return f"| {worker} | {' | '.join(cells)} | {'yes' if continues else 'no'} |"
 
@@ -118,19 +129,20 @@ def row(worker: str, out: Path) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--runner", choices=("local", "cluster"), default="local")
-    runner = parser.parse_args().runner
+    parser.add_argument("--speed", type=float, default=1.0, help="of the film")
+    options = parser.parse_args()
     print(
         "| killed | events, s | cloud, s | splats, s | the place continues |\n" + "|---" * 5 + "|"
     )
     with tempfile.TemporaryDirectory(prefix="reel3d-kills-") as folder:
-        if runner == "cluster":
-            killed = 0
-            while rows := cluster_rows(killed, Path(folder) / str(killed)):
+        if options.runner == "cluster":
+            done = 0
+            while rows := cluster_rows(done, Path(folder) / str(done), options.speed):
                 print(*rows, sep="\n", flush=True)
-                killed += len(rows)
+                done += len(rows)
             return
-        for worker in LIBRARIES.values():
-            print(row(worker, Path(folder) / worker), flush=True)
+        for worker in (NONE, *LIBRARIES.values()):
+            print(row(worker, Path(folder) / worker, options.speed), flush=True)
 
 
 if __name__ == "__main__":
