@@ -531,6 +531,7 @@ def test_actions_are_reported_when_a_camera_is_lost_after_a_full_clip(
     options = options_of("action", "recognized")(recognized_from=0.01, recognized_s=0)
     action = find("action", "recognized")(options)
     full = film(6)
+    assert action.process(recognizer.process(film(1))) is None, "a shot of one frame"
     last = replace(clip_of(full.images[-1:], full.pts_ns[-1:]), overlap=1, ends_shot=True)
     held, reported = (action.process(recognizer.process(clip), clip) for clip in (full, last))
     assert held is None
