@@ -40,10 +40,10 @@ MEETING, BESIDE = 6, 3
 that are adjusted together."""
 SIMILARITIES = 2
 """Number of similarities that are tried, the second from the matches that the first leaves over."""
-CONTESTED, FOUND_IF_CONTESTED = 0.2, 0.5
+CONTESTED, FOUND_IF_CONTESTED = 0.2, 0.55
 """Share of the matches between two places that may contradict their join, and share of the
 surroundings that the images must confirm if more do. Measured on walks with outages: wrong joins
-were contradicted by at least 0.22, and confirmed up to 0.44."""
+were contradicted by at least 0.22, and confirmed up to 0.49; right ones from 0.59."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

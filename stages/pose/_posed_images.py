@@ -22,8 +22,9 @@ from stages.pose._refinement import smoothed
 
 pycolmap = later("pycolmap")
 sparse = later("scipy.sparse")
+spatial = later("scipy.spatial")
 
-__all__ = ["PosedImages"]
+__all__ = ["PosedImages", "Surroundings"]
 
 CELL = 0.15
 """Size of a cell of the surface as a share of its median depth: a detailed thing counts by its
@@ -40,6 +41,37 @@ ALIKE = 0.8
 """Normalized cross-correlation from which a patch counts as found."""
 LEAST_DEVIATION = 1.0
 """Smallest standard deviation of the gray values of a patch that can be compared."""
+NEIGHBORS, IN_FRONT = 5, 0.9
+"""A point is occluded in a view if the median depth of so many observations nearest to its pixel is
+below this share of its own."""
+MOST_OCCLUDED = 0.5
+"""Share of the surroundings that occlusion can excuse. A wrong model may put nearly all of them
+behind a wall, and the few that are left say little."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Surroundings:
+    """Numbers of cells of a surface that were looked for in other images."""
+
+    predicted: int = 0
+    """Cells in the field of view of those images."""
+    visible: int = 0
+    """Those that are not occluded."""
+    found: int = 0
+    """Those of the visible ones that the images show."""
+
+    def __add__(self, other: Surroundings) -> Surroundings:
+        """Return the sums of the numbers."""
+        return Surroundings(
+            predicted=self.predicted + other.predicted,
+            visible=self.visible + other.visible,
+            found=self.found + other.found,
+        )
+
+    @property
+    def share(self) -> float:
+        """Share of the visible cells that were found."""
+        return self.found / max(self.visible, (1 - MOST_OCCLUDED) * self.predicted, 1)
 
 
 def _square(radius: int) -> Array:
@@ -100,7 +132,9 @@ class PosedImages:
         seen = sparse.coo_array((ones, (self.view, self.point)), size).tocsr()
         return (seen @ seen.T).toarray()
 
-    def found_around(self, known_from: Array, looked_for_in: Array) -> Array:
+    def found_around(
+        self, known_from: Array, looked_for_in: Array, *, occlusion: bool
+    ) -> Surroundings:
         """Look for the surface that some views observe in the images of others.
 
         The half of it that is closest to the center of what is found does not count: it may be a
@@ -109,34 +143,48 @@ class PosedImages:
         Args:
             known_from: Views that observe the surface, bool [V].
             looked_for_in: Views in whose images it is looked for, bool [V].
-
-        Returns:
-            For each other cell of the surface that should be visible there: whether it is,
-            bool [C].
+            occlusion: Whether to leave out what lies behind the points that those views observe.
         """
         seen = np.flatnonzero(known_from[self.view])
         if not len(seen):
-            return np.zeros(0, np.bool_)
+            return Surroundings()
         depth = self._in_cameras(self.view[seen], self.points[self.point[seen]])[:, 2]
         seen, cell = self._thinned(seen, CELL * float(np.median(depth)))
         others = np.flatnonzero(looked_for_in)
         cosine = np.stack([self._cosine(view, seen) for view in others])
+        predicted = _outer_half(len(np.unique(cell[cosine.max(axis=0) > NEAREST_COSINE])))
+        if occlusion:
+            for view, row in zip(others, cosine, strict=True):
+                near = np.flatnonzero(row > NEAREST_COSINE)
+                row[near[self._occluded(view, self.points[self.point[seen[near]]])]] = -1
         best = cosine.max(axis=0)
         # Each point is compared once: the observation and the other view that are most alike.
         order = np.argsort(-best, kind="stable")
         _, first = np.unique(self.point[seen[order]], return_index=True)
         rows = order[first]
         rows = rows[best[rows] > NEAREST_COSINE]
+        if not len(rows):
+            return Surroundings(predicted=predicted)
         cells, cell = np.unique(cell[rows], return_inverse=True)
         found = np.zeros(len(cells), np.bool_)
-        if not len(rows):
-            return found
         found[cell[self._alike(seen[rows], others[cosine[:, rows].argmax(axis=0)])]] = True
         center = np.empty((len(cells), 3))
         center[cell] = self.points[self.point[seen[rows]]]
         middle = np.median(center[found] if found.any() else center, axis=0)
         outward = np.argsort(np.linalg.norm(center - middle, axis=1), kind="stable")
-        return found[outward[len(cells) // 2 :]]
+        visible = _outer_half(len(cells))
+        count = int(found[outward[-visible:]].sum())
+        return Surroundings(predicted=predicted, visible=visible, found=count)
+
+    def _occluded(self, view: int, points: Array) -> Array:
+        """Return whether points [N, 3] lie behind the surface that a view observes, bool [N]."""
+        own = np.flatnonzero(self.view == view)
+        if len(own) < NEIGHBORS or not len(points):
+            return np.zeros(len(points), np.bool_)
+        surface = self._in_cameras(self.view[own], self.points[self.point[own]])[:, 2]
+        xy, depth = self._projected(view, points)
+        nearest = spatial.cKDTree(self.xy[own]).query(xy, NEIGHBORS)[1]
+        return np.median(surface[nearest], axis=1) < IN_FRONT * depth
 
     def _thinned(self, seen: Array, size: float) -> tuple[Array, Array]:
         """Return the observations of a few points in each cubic cell, and their cells."""
@@ -217,6 +265,10 @@ class PosedImages:
 
         steps = [seen(pixel * self.T_camera_world[by, axis, :3]) - seen(0.0) for axis in (0, 1)]
         return np.stack(steps, axis=2)
+
+
+def _outer_half(cells: int) -> int:
+    return cells - cells // 2
 
 
 def _sampled(images: Sequence[Array], view: Array, xy: Array, warp: Array, offsets: Array) -> Array:

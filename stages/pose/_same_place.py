@@ -10,11 +10,13 @@ overlap of two shots that look into a room from different sides.
 
 from __future__ import annotations
 
+from functools import partial
+
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
-from stages.pose._posed_images import PosedImages
+from stages.pose._posed_images import PosedImages, Surroundings
 
 pycolmap = later("pycolmap")
 
@@ -34,8 +36,8 @@ Measured in rendered walks: 0.5 to 0.7; across a cut to another room with the sa
 0.4."""
 FOUND = 0.25
 """Share of the surroundings that must be found in the images of the other group. Measured in
-parts of one rendered room: 0.55 to 0.97, of real clips: 0.67 to 0.82; in rooms that hold the same
-thing: 0.01 to 0.05, though it was up to a third of the predicted surface."""
+rendered rooms: from 0.45, in parts of real clips: from 0.67; in rooms that hold the same
+thing: up to 0.08, though it was up to a third of the predicted surface."""
 FOUND_IN_ONE = 0.4
 """The same for a single image after a cut or a loss. Measured: 0.5 to 1 in real and rendered videos
 of one place, less than `FOUND` in 2 of 16 photos taken far apart; 0 to 0.35 in rooms that hold the
@@ -70,14 +72,15 @@ def show_one_place(
 def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:
     """Return whether the image of a keyframe with a pose lacks what the others predict for it."""
     posed = PosedImages.of(model, keyframes)
-    found = posed.found_around(posed.keyframe != row, posed.keyframe == row)
+    # The image has points only where it matches, so its depth elsewhere is unknown.
+    found = posed.found_around(posed.keyframe != row, posed.keyframe == row, occlusion=False)
     return _contradicts(found, FOUND_IN_ONE)
 
 
 def is_confirmed(posed: PosedImages, second: Array, least: float = FOUND) -> bool:
     """Return whether the images confirm that some views, bool [V], show the place of the others."""
     found = _found(posed, ~second, second)
-    return len(found) >= LEAST_CELLS and bool(found.mean() >= least)
+    return found.predicted >= LEAST_CELLS and found.share >= least
 
 
 def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Array]:
@@ -115,10 +118,15 @@ def _unbroken(common: Array, shot: Array) -> Array:
     return np.concatenate([[0], np.cumsum(~linked | (np.diff(shot) != 0))])
 
 
-def _contradicts(found: Array, least: float = FOUND) -> bool:
-    return len(found) >= LEAST_CELLS and bool(found.mean() < least)
+def _contradicts(found: Surroundings, least: float = FOUND) -> bool:
+    return found.predicted >= LEAST_CELLS and found.share < least
 
 
-def _found(posed: PosedImages, one: Array, other: Array) -> Array:
-    """Return which surroundings that either group of views observes the other shows, bool [C]."""
-    return np.concatenate([posed.found_around(one, other), posed.found_around(other, one)])
+def _found(posed: PosedImages, one: Array, other: Array) -> Surroundings:
+    """Look for the surroundings that either group of views observes in the images of the other.
+
+    Occlusion cannot hide a wrong surface in both directions: if one lies behind the other, that one
+    lies in front of it.
+    """
+    look = partial(posed.found_around, occlusion=True)
+    return look(one, other) + look(other, one)

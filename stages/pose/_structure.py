@@ -69,6 +69,7 @@ from stages.pose._same_place import keep_one_place, show_one_place
 from stages.pose._slow_zoom import with_own_focal_lengths, zooms_slowly
 from stages.pose._turn_warning import turn_warning
 from stages.pose._views import views_from
+from stages.pose._weak_joins import weak_join_warning
 from stages.pose._zoom import end_of_zoom, may_zoom
 
 pycolmap = later("pycolmap")
@@ -160,7 +161,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 15
+    version = 16
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -268,7 +269,7 @@ class StructureFromMotion(ColmapStage[C]):
         *,
         pixels: bool = True,
     ) -> None:
-        """Report an unknown focal length; in a video, zooms, turns and squeezed `pixels`."""
+        """Report an unknown focal length; in a video, zooms, turns, weak joins and `pixels`."""
         estimated = keyframes.intrinsics is None and self.config.fov_deg is None
         if text := self._focal_warning(model) or (estimated and unusual_lens_warning(model)):
             # It does not last: a camera that still runs may turn later.
@@ -277,6 +278,8 @@ class StructureFromMotion(ColmapStage[C]):
             return
         self._check("zoom", partial(zoom_warning, model, keyframes.shot))
         self._check("turn", partial(turn_warning, views))
+        if text := weak_join_warning(views, keyframes):
+            self.warn(text)
         if pixels and keyframes.intrinsics is None:
             self._check("pixels", partial(aspect_warning, model))
 

@@ -9,18 +9,22 @@ import numpy as np
 import pycolmap
 import pytest
 
-from pipeline.contract import Keyframes
+from pipeline.contract import Keyframes, Warn
 from stages._geometry.transforms import invert
+from stages.pose import odometry
 from stages.pose._agreement import agreement, posed_features
+from stages.pose._cameras import given_camera
 from stages.pose._colmap_stage import silence_colmap
 from stages.pose._growing_models import GrowingModels
 from stages.pose._lenses import Lenses
 from stages.pose._merging import common_world
 from stages.pose._model_arrays import poses_of
 from stages.pose._place_model import PlaceModel
-from stages.pose.odometry import FEATURES
+from stages.pose._posed_images import PosedImages, Surroundings
+from stages.pose._refinement import smoothed
+from stages.pose._same_place import is_confirmed
 from tests.stages.pose.test_loops import synthetic
-from tests.stages.pose.test_pose import keyframes
+from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import corridor
 from tests.support.scenes.shading import shade
@@ -28,6 +32,7 @@ from tests.support.scenes.staged import Staged
 
 FIRST_ROOM = [0, 8, 19, 28, 37, 43, 49, 55, 64, 70, 79, 88, 97]
 BEFORE_A_FAR_WALL = [*FIRST_ROOM, 106, 115], [194, 203, 212, 221, 230, 239]
+AT_A_DOOR, BEHIND = [64, 88, 194, 212], np.array([False, False, True, True])
 
 
 @pytest.fixture(scope="module")
@@ -37,13 +42,17 @@ def film() -> Staged:
     return corridor()
 
 
+def keyframes_at(film: Staged, *shots: list[int]) -> Keyframes:
+    frames = np.concatenate(shots).tolist()
+    images = [shade(film.scene.solids, film.scene.atlas, film.camera(i)) for i in frames]
+    shot = np.repeat(np.arange(len(shots), dtype=np.int32), [len(one) for one in shots])
+    return keyframes(np.stack(images), shot=shot)
+
+
 def walked(film: Staged, *shots: list[int]) -> tuple[GrowingModels, list[float]]:
     """Return the places that some frames give, and the largest error of a camera in each, m."""
-    frames = np.concatenate(shots)
-    images = [shade(film.scene.solids, film.scene.atlas, film.camera(i)) for i in frames.tolist()]
-    shot = np.repeat(np.arange(len(shots), dtype=np.int32), [len(one) for one in shots])
     models = GrowingModels(
-        features=FEATURES,
+        features=odometry.FEATURES,
         adaptive=True,
         overlap=4,
         angle_deg=6,
@@ -51,8 +60,8 @@ def walked(film: Staged, *shots: list[int]) -> tuple[GrowingModels, list[float]]
         exact=True,
         seed=0,
     )
-    models.add(replace(keyframes(np.stack(images)), shot=shot))
-    errors = []
+    models.add(keyframes_at(film, *shots))
+    frames, errors = np.concatenate(shots), []
     for model in models.all:
         ids = np.sort(model.reg_image_ids())
         found = invert(poses_of(map(model.image, ids.tolist())))[:, :3, 3]
@@ -88,6 +97,22 @@ def test_the_images_decide_between_two_walls(film: Staged, after: list[list[int]
     (model,) = models.all
     assert max(errors_m) < 0.03
     assert agreement(posed_features(model), models.pairs).contradicted < 0.2
+
+
+@pytest.mark.slow
+def test_a_room_is_joined_although_the_wall_hid_most_of_it(film: Staged) -> None:
+    """It was only seen through the door, and most matches are with the wrong wall."""
+    (error_m,) = walked(film, BEFORE_A_FAR_WALL[0], [*range(203, 285, 9), 296])[1]
+    assert error_m < 0.03
+
+
+@pytest.mark.slow
+def test_a_join_by_a_far_wall_alone_is_reported(film: Staged) -> None:
+    shown = keyframes_at(film, [*range(233, 288, 9), 307], [379, 405, 430, 450, 459, 468, 477])
+    views, events = pose(replace(shown, growing=True), odometry, growth=1)
+    assert len(views.index) == len(shown.index)
+    warnings = [event.text for event in events if isinstance(event, Warn)]
+    assert any(text.startswith("the shots from 0.0 and 0.8 s share only") for text in warnings)
 
 
 @pytest.mark.slow
@@ -151,3 +176,50 @@ def test_a_common_world_ignores_errors_of_depth_and_images_without_points() -> N
     for point_id in other.point3D_ids():
         other.delete_point3D(point_id)
     assert common_world(one, other) is None
+
+
+def posed_at(film: Staged, nearer_m: float = 0.0) -> PosedImages:
+    """Return two views of each room with true points; the second room is moved nearer."""
+    poses = film.T_world_camera[AT_A_DOOR]
+    poses[BEHIND, 0, 3] -= nearer_m
+    images, pixels, points = [], [], []
+    for frame, T in zip(AT_A_DOOR, poses, strict=True):
+        camera = film.camera(frame)
+        images.append(smoothed(shade(film.scene.solids, film.scene.atlas, camera)))
+        corners = cv2.goodFeaturesToTrack(images[-1], 400, 0.001, 8)[:, 0].astype(np.int64)
+        pixels.append(corners + 0.5)
+        rays = np.column_stack([pixels[-1], np.ones(len(corners))]) @ np.linalg.inv(camera.K).T
+        depth = film.depth(frame)[corners[:, 1], corners[:, 0], None]
+        points.append(depth * rays @ T[:3, :3].T + T[:3, 3])
+    view = np.repeat(np.arange(len(AT_A_DOOR)), [len(one) for one in points])
+    return PosedImages(
+        keyframe=np.arange(len(AT_A_DOOR)),
+        images=images,
+        masks=None,
+        cameras=[given_camera(1, camera.K.ravel(), (film.width, film.height))] * len(AT_A_DOOR),
+        focal_px=np.full(len(AT_A_DOOR), camera.focal_px),
+        T_camera_world=invert(poses)[:, :3],
+        points=np.concatenate(points),
+        point=np.arange(len(view)),
+        view=view,
+        xy=np.concatenate(pixels),
+    )
+
+
+@pytest.mark.slow
+def test_what_a_wall_hides_is_not_missed(film: Staged) -> None:
+    posed = posed_at(film)
+    assert posed.found_around(BEHIND, ~BEHIND, occlusion=False).share < 0.6
+    assert is_confirmed(posed, BEHIND, 0.68)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nearer_m", [-2.0, -0.7, 0.7, 2.0, 4.6])
+def test_occlusion_does_not_excuse_a_wrong_join(film: Staged, nearer_m: float) -> None:
+    """At 4.6 m, two walls that look the same coincide."""
+    assert not is_confirmed(posed_at(film, nearer_m), BEHIND, 0.4)
+
+
+def test_a_few_visible_cells_do_not_stand_for_all() -> None:
+    assert Surroundings(predicted=40, visible=30, found=15).share == 0.5
+    assert Surroundings(predicted=40, visible=4, found=4).share == 0.2

@@ -1,0 +1,86 @@
+"""Finds shots of a place that only a small, flat and distant surface holds together.
+
+After a cut or an outage, that may be all that the camera sees again, as a wall through a door.
+Tilting such a surface hardly changes its image, so a wrong join fits the images as well.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from pipeline.contract import Array, Keyframes, Views
+from pipeline.errors import later
+from stages.pose._joining import LEAST_POINTS
+
+sparse = later("scipy.sparse")
+
+__all__ = ["weak_join_warning"]
+
+SMALL, FLAT = 0.125, 0.02
+"""Largest and smallest RMS extent of the common points, as shares of their distance, below which a
+join is weak. Measured on rendered walks with outages: such joins were up to 2.5 degrees off."""
+NEAREST_SHARE = 0.9
+"""Share of the common points that count, those nearest to their center: a few may be wrong."""
+LEAST_VIEWS = 5
+"""Number of views that either side of a join must have to be reported."""
+
+
+def weak_join_warning(views: Views, keyframes: Keyframes) -> str:
+    """Return the warning about weak joins between the shots of a place; empty if there is none."""
+    shots = keyframes.shot[np.searchsorted(keyframes.index, views.index)]
+    _, first, shot = np.unique(shots, return_index=True, return_inverse=True)
+    if len(first) < 2:
+        return ""
+    ones, size = np.ones(len(views.observed_view)), (len(first), len(views.points))
+    seen = sparse.csr_array((ones, (shot[views.observed_view], views.observed_point)), size).sign()
+    common = np.triu((seen @ seen.T).toarray(), 1)
+    links = np.argwhere(common >= LEAST_POINTS)
+    links = links[np.argsort(-common[*links.T], kind="stable")]
+    group = _rigid_groups(views, shot, links)
+    count, start_s = np.bincount(group[shot]), views.pts_ns[first] / 1e9
+    weak: dict[frozenset[int], str] = {}
+    for a, b in links.tolist():
+        if group[a] != group[b] and count[group[[a, b]]].min() >= LEAST_VIEWS:
+            times = f"{start_s[a]:.1f} and {start_s[b]:.1f} s"
+            weak.setdefault(frozenset(group[[a, b]].tolist()), times)
+    if not weak:
+        return ""
+    return (
+        f"the shots from {', and those from '.join(weak.values())} share only a small, flat and "
+        "distant surface: directions may differ between them by some degrees, and lengths by some "
+        "percent; film the way from one to the other without an interruption"
+    )
+
+
+def _rigid_groups(views: Views, shot: Array, links: Array) -> Array:
+    """Number the groups of shots that their common points hold together, int64 [S].
+
+    Args:
+        views: The place.
+        shot: Shot of each view, numbered from 0, int64 [V].
+        links: Pairs of shots with common points, int64 [L, 2].
+    """
+    group, merged = np.arange(shot.max() + 1), True
+    # Several weak joins together may be strong.
+    while merged:
+        merged = False
+        for a, b in links.tolist():
+            if group[a] != group[b] and not _is_weak(views, *(group[shot] == group[[a, b], None])):
+                group[group == group[b]], merged = group[a], True
+    return group
+
+
+def _is_weak(views: Views, one: Array, other: Array) -> bool:
+    """Return whether the common points of two groups of views, bool [V], are small and flat."""
+    view, point = views.observed_view, views.observed_point
+    seen = [np.bincount(point, side[view], len(views.points)) > 0 for side in (one, other)]
+    common = seen[0] & seen[1]
+    xyz = views.points[common]
+    center = np.median(xyz, axis=0)
+    observers = np.unique(view[common[point]])
+    away = np.linalg.norm(views.T_world_camera[observers, :3, 3] - center, axis=1)
+    distance = max(away[one[observers]].min(), away[other[observers]].min())
+    radius = np.linalg.norm(xyz - center, axis=1)
+    xyz = xyz[radius <= np.quantile(radius, NEAREST_SHARE)]
+    extents = np.linalg.svd(xyz - xyz.mean(axis=0), compute_uv=False) / np.sqrt(len(xyz))
+    return bool(extents[0] < SMALL * distance and extents[-1] < FLAT * distance)
