@@ -9,7 +9,9 @@ to the next. A row a kind:
 - places in the end (bar: 1), and the share of all keyframes that the first one has a pose for;
 - the connections that have a keyframe in it, of all: one that shows nothing new has none;
 - the distance of its cameras from the true path, which shows a wrong join;
-- threads, file descriptors and memory of all processes, medians of the second and the last quarter.
+- the losses after the last change of the cloud: until then, the memory grows with the place;
+- threads, file descriptors and memory of all processes, medians of the first and the last third of
+  those losses; nothing if they are too few.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from benchmarks.camera import began_at, watch
 from benchmarks.disconnects import KINDS, misbehave
 from benchmarks.live import places
 from benchmarks.live_films import FOLDER, filmed, to_and_fro
-from benchmarks.live_run import PATIENCE_S, TRAJECTORY, Processes, Watched
+from benchmarks.live_run import CLOUD, PATIENCE_S, TRAJECTORY, Processes, Watched
 from pipeline.contract import Array
 from tests.support.rtsp_server import Loopback
 from tests.support.scenes.alignment import trajectory_error
@@ -42,6 +44,8 @@ FORMATS = ((640, "libx264"), (960, "libx264"), (640, "libx265"), (480, "libx264"
 FPS = 30
 WARM_S = 20.0
 """Time before the first fault."""
+LEAST_LOSSES = 12
+"""Number of losses after the last change of the cloud from which resources are compared."""
 UNCERTAIN_S = 0.15
 """Error of a frame's time within which its true pose is searched for."""
 
@@ -56,6 +60,12 @@ def held(command: subprocess.Popen[str], processes: Processes) -> tuple[int, int
         except psutil.NoSuchProcess:
             continue
     return threads, files, sum(processes.usage(0).memory_mb.values())
+
+
+def compared(usage: list[tuple[int, int, float]]) -> list[str]:
+    """Return the medians of the first and the last third of each resource."""
+    first, _, last = (np.median(part, axis=0) for part in np.array_split(usage, 3))
+    return [f"{before:.5g}, {after:.5g}" for before, after in zip(first, last, strict=True)]
 
 
 def distances_m(centers: Array, film_s: Array, path: Array) -> Array:
@@ -77,6 +87,7 @@ def row(kind: str, options: argparse.Namespace) -> str:
     out = options.folder / "runs" / f"outages-{kind}"
     shutil.rmtree(out, ignore_errors=True)
     connected_at, usage = list[float](), list[tuple[int, int, float]]()
+    cloud, changed_ns = out / CLOUD, 0
     with Loopback(*films, loop=True, cycle=True, moves_on=True) as server:
         command = watch(server.url(), out, *options.words, stdout=subprocess.DEVNULL)
         try:
@@ -88,6 +99,8 @@ def row(kind: str, options: argparse.Namespace) -> str:
                 connected_at.append(began_at(server, command))
                 time.sleep(options.between)
                 usage.append(held(command, processes))
+                if not cloud.exists() or changed_ns != (changed_ns := cloud.stat().st_mtime_ns):
+                    usage.clear()
             command.send_signal(signal.SIGINT)
             code = command.wait(PATIENCE_S)
         finally:
@@ -100,11 +113,10 @@ def row(kind: str, options: argparse.Namespace) -> str:
     off_m = distances_m(poses[:, 1:4], posed_at - connected_at[0], np.vstack([path, path[::-1]]))
     keyframes = pq.read_table(out / "frames.parquet")["keyframe"].to_numpy().sum()
     connections = len(set(np.searchsorted(connected_at[1:], posed_at)))
-    _, second, _, last = (np.median(part, axis=0) for part in np.array_split(usage, 4))
     cells = [kind, f"{places(Watched(out, 0, code))}", f"{len(poses)} of {keyframes}"]
     cells += [f"{connections} of {len(connected_at)}"]
     cells += [f"{1000 * np.sqrt(np.mean(off_m**2)):.1f}, {1000 * off_m.max():.1f}"]
-    cells += [f"{before:.0f}, {after:.0f}" for before, after in zip(second, last, strict=True)]
+    cells += [f"{len(usage)}", *(compared(usage) if len(usage) >= LEAST_LOSSES else ["–"] * 3)]
     return "| " + " | ".join([*cells, f"{code}"]) + " |"
 
 
@@ -119,7 +131,7 @@ def main() -> None:
     options = parser.parse_args()
     print(
         "| kind | places | keyframes with a pose | connections | off the path, mm: RMS, most "
-        "| threads | files | MB | exit code |\n" + "|---" * 9 + "|"
+        "| losses after the last cloud | threads | files | MB | exit code |\n" + "|---" * 10 + "|"
     )
     for kind in options.kinds:
         print(row(kind, options), flush=True)
