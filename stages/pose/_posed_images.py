@@ -268,6 +268,7 @@ class PosedImages:
 
 
 def _outer_half(cells: int) -> int:
+    """Return how many of these cells count."""
     return cells - cells // 2
 
 

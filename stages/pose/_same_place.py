@@ -36,7 +36,7 @@ Measured in rendered walks: 0.5 to 0.7; across a cut to another room with the sa
 0.4."""
 FOUND = 0.25
 """Share of the surroundings that must be found in the images of the other group. Measured in
-rendered rooms: from 0.45, in parts of real clips: from 0.67; in rooms that hold the same
+parts of rendered rooms: at least 0.45, of real clips: at least 0.67; in rooms that hold the same
 thing: up to 0.08, though it was up to a third of the predicted surface."""
 FOUND_IN_ONE = 0.4
 """The same for a single image after a cut or a loss. Measured: 0.5 to 1 in real and rendered videos

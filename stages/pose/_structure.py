@@ -269,7 +269,7 @@ class StructureFromMotion(ColmapStage[C]):
         *,
         pixels: bool = True,
     ) -> None:
-        """Report an unknown focal length; in a video, zooms, turns, weak joins and `pixels`."""
+        """Report an unknown focal length; in a video, zooms, turns, joins, squeezed `pixels`."""
         estimated = keyframes.intrinsics is None and self.config.fov_deg is None
         if text := self._focal_warning(model) or (estimated and unusual_lens_warning(model)):
             # It does not last: a camera that still runs may turn later.

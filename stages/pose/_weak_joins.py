@@ -22,12 +22,12 @@ join is weak. Measured on rendered walks with outages: such joins were up to 2.5
 NEAREST_SHARE = 0.9
 """Share of the common points that count, those nearest to their center: a few may be wrong."""
 LEAST_VIEWS = 5
-"""Number of views that either side of a join must have to be reported."""
+"""Number of views that either side of a join must have for it to be examined."""
 
 
 def weak_join_warning(views: Views, keyframes: Keyframes) -> str:
     """Return the warning about weak joins between the shots of a place; empty if there is none."""
-    shots = keyframes.shot[np.searchsorted(keyframes.index, views.index)]
+    shots = keyframes.shot[np.isin(keyframes.index, views.index)]
     _, first, shot = np.unique(shots, return_index=True, return_inverse=True)
     if len(first) < 2:
         return ""
@@ -36,38 +36,42 @@ def weak_join_warning(views: Views, keyframes: Keyframes) -> str:
     common = np.triu((seen @ seen.T).toarray(), 1)
     links = np.argwhere(common >= LEAST_POINTS)
     links = links[np.argsort(-common[*links.T], kind="stable")]
-    group = _rigid_groups(views, shot, links)
-    count, start_s = np.bincount(group[shot]), views.pts_ns[first] / 1e9
-    weak: dict[frozenset[int], str] = {}
-    for a, b in links.tolist():
-        if group[a] != group[b] and count[group[[a, b]]].min() >= LEAST_VIEWS:
-            times = f"{start_s[a]:.1f} and {start_s[b]:.1f} s"
-            weak.setdefault(frozenset(group[[a, b]].tolist()), times)
+    start_s = views.pts_ns[first] / 1e9
+    weak = [f"{start_s[a]:.1f} and {start_s[b]:.1f} s" for a, b in _weak_links(views, shot, links)]
     if not weak:
         return ""
     return (
-        f"the shots from {', and those from '.join(weak.values())} share only a small, flat and "
+        f"the shots from {', and those from '.join(weak)} share only a small, flat and "
         "distant surface: directions may differ between them by some degrees, and lengths by some "
         "percent; film the way from one to the other without an interruption"
     )
 
 
-def _rigid_groups(views: Views, shot: Array, links: Array) -> Array:
-    """Number the groups of shots that their common points hold together, int64 [S].
+def _weak_links(views: Views, shot: Array, links: Array) -> list[tuple[int, int]]:
+    """Merge the shots that their common points hold together; return the links between the groups.
+
+    Of several links between two groups, the first is returned.
 
     Args:
         views: The place.
         shot: Shot of each view, numbered from 0, int64 [V].
         links: Pairs of shots with common points, int64 [L, 2].
     """
-    group, merged = np.arange(shot.max() + 1), True
-    # Several weak joins together may be strong.
-    while merged:
-        merged = False
+    group = np.arange(shot.max() + 1)
+    # Several weak links together may be strong, so each merge takes another pass.
+    while True:
+        before, weak = group.copy(), dict[frozenset[int], tuple[int, int]]()
         for a, b in links.tolist():
-            if group[a] != group[b] and not _is_weak(views, *(group[shot] == group[[a, b], None])):
-                group[group == group[b]], merged = group[a], True
-    return group
+            ends = frozenset(group[[a, b]].tolist())
+            if len(ends) == 1 or ends in weak:
+                continue
+            sides = group[shot] == group[[a, b], None]
+            if sides.sum(axis=1).min() >= LEAST_VIEWS and _is_weak(views, *sides):
+                weak[ends] = a, b
+            else:
+                group[group == group[b]] = group[a]
+        if np.array_equal(group, before):
+            return list(weak.values())
 
 
 def _is_weak(views: Views, one: Array, other: Array) -> bool:

@@ -47,6 +47,10 @@ def test_a_few_views_are_not_reported() -> None:
     assert warning(((0, 1), WALL, 0), counts=(5, 4)) == ""
 
 
+def test_a_few_views_in_between_do_not_hide_a_weak_join() -> None:
+    assert "from 5.0 and 7.0 s" in warning(((0, 1), WALL, 0), ((1, 2), WALL, 0), counts=(5, 2, 5))
+
+
 def test_each_weak_join_is_named() -> None:
     text = warning(((0, 1), WALL, 0), ((1, 2), WALL, 6), counts=(5, 5, 5))
     assert "from 0.0 and 5.0 s, and those from 5.0 and 10.0 s share" in text
