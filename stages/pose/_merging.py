@@ -27,6 +27,7 @@ from stages.pose._matching import Pair
 from stages.pose._model_arrays import ModelArrays, poses_of
 from stages.pose._place_model import PlaceModel
 from stages.pose._same_place import FOUND, show_one_place
+from stages.pose._weak_joins import is_weak
 
 pycolmap = later("pycolmap")
 transform = later("scipy.spatial.transform")
@@ -110,6 +111,9 @@ def merged(
             return None
         suggesting = _selected(pairs, [one <= 0 for one in verdicts])
     else:
+        return None
+    # A single wrong match can tilt a weak join.
+    if contested and _is_weak(link, in_second):
         return None
     to_link, to_first = common_world(moved.model, link), common_world(link, first.model)
     if to_link is None or to_first is None:
@@ -204,6 +208,14 @@ def _verdicts(link: pycolmap.Reconstruction, pairs: list[Pair], in_second: Array
             off_px = point_distances_px(posed, view[pair.i], view[pair.j], pair.inliers)
             verdict[off_px <= EXPLAINED_PX], verdict[off_px > EXPLAINED_PX] = 1, -1
     return verdicts
+
+
+def _is_weak(link: pycolmap.Reconstruction, in_second: Array) -> bool:
+    arrays = ModelArrays.of(link)
+    point, view, _, _ = arrays.observations()
+    centers = invert(poses_of(map(link.image, arrays.image_id.tolist())))[:, :3, 3]
+    second = in_second[arrays.image_id - 1]
+    return is_weak(arrays.points, point, view, centers, np.stack([~second, second]))
 
 
 def _selected(pairs: list[Pair], matches: list[Array]) -> list[Pair]:

@@ -14,7 +14,7 @@ from stages.pose._joining import LEAST_POINTS
 
 sparse = later("scipy.sparse")
 
-__all__ = ["weak_join_warning"]
+__all__ = ["is_weak", "weak_join_warning"]
 
 SMALL, FLAT = 0.125, 0.02
 """Largest and smallest RMS extent of the common points, as shares of their distance, below which a
@@ -58,6 +58,7 @@ def _weak_links(views: Views, shot: Array, links: Array) -> list[tuple[int, int]
         links: Pairs of shots with common points, int64 [L, 2].
     """
     group = np.arange(shot.max() + 1)
+    model = views.points, views.observed_point, views.observed_view, views.T_world_camera[:, :3, 3]
     # Several weak links together may be strong, so each merge takes another pass.
     while True:
         before, weak = group.copy(), dict[frozenset[int], tuple[int, int]]()
@@ -66,7 +67,7 @@ def _weak_links(views: Views, shot: Array, links: Array) -> list[tuple[int, int]
             if len(ends) == 1 or ends in weak:
                 continue
             sides = group[shot] == group[[a, b], None]
-            if sides.sum(axis=1).min() >= LEAST_VIEWS and _is_weak(views, *sides):
+            if sides.sum(axis=1).min() >= LEAST_VIEWS and is_weak(*model, sides):
                 weak[ends] = a, b
             else:
                 group[group == group[b]] = group[a]
@@ -74,16 +75,24 @@ def _weak_links(views: Views, shot: Array, links: Array) -> list[tuple[int, int]
             return list(weak.values())
 
 
-def _is_weak(views: Views, one: Array, other: Array) -> bool:
-    """Return whether the common points of two groups of views, bool [V], are small and flat."""
-    view, point = views.observed_view, views.observed_point
-    seen = [np.bincount(point, side[view], len(views.points)) > 0 for side in (one, other)]
-    common = seen[0] & seen[1]
-    xyz = views.points[common]
+def is_weak(points: Array, point: Array, view: Array, centers: Array, sides: Array) -> bool:
+    """Return whether the common points of two groups of views are few, or small and flat.
+
+    Args:
+        points: Sparse points, [P, 3].
+        point: Point of each observation, int [O].
+        view: View of each observation, int [O].
+        centers: Positions of the cameras, [V, 3].
+        sides: The views of each group, bool [2, V].
+    """
+    common = np.all([np.bincount(point, side[view], len(points)) > 0 for side in sides], axis=0)
+    xyz = points[common]
+    if len(xyz) < LEAST_POINTS:
+        return True
     center = np.median(xyz, axis=0)
     observers = np.unique(view[common[point]])
-    away = np.linalg.norm(views.T_world_camera[observers, :3, 3] - center, axis=1)
-    distance = max(away[one[observers]].min(), away[other[observers]].min())
+    away = np.linalg.norm(centers[observers] - center, axis=1)
+    distance = max(away[side[observers]].min() for side in sides)
     radius = np.linalg.norm(xyz - center, axis=1)
     xyz = xyz[radius <= np.quantile(radius, NEAREST_SHARE)]
     extents = np.linalg.svd(xyz - xyz.mean(axis=0), compute_uv=False) / np.sqrt(len(xyz))

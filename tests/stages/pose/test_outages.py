@@ -116,6 +116,12 @@ def test_a_join_by_a_far_wall_alone_is_reported(film: Staged) -> None:
 
 
 @pytest.mark.slow
+def test_a_far_wall_alone_does_not_decide_against_other_matches(film: Staged) -> None:
+    before, after = [*range(764, 846, 9), 857, 872], [945, 967, 983, 999, 1014]
+    assert len(walked(film, before, after)[1]) == 2
+
+
+@pytest.mark.slow
 def test_a_place_does_not_begin_with_the_wrong_one_of_two_relative_poses(film: Staged) -> None:
     assert max(walked(film, *BEFORE_A_FAR_WALL)[1]) < 0.02
 
