@@ -10,7 +10,7 @@ import pycolmap
 import pytest
 
 from pipeline.contract import Keyframes, Warn
-from stages._geometry.transforms import invert
+from stages._geometry.transforms import invert, unproject
 from stages.pose import odometry
 from stages.pose._agreement import agreement, posed_features
 from stages.pose._cameras import given_camera
@@ -194,9 +194,7 @@ def posed_at(film: Staged, nearer_m: float = 0.0) -> PosedImages:
         images.append(smoothed(shade(film.scene.solids, film.scene.atlas, camera)))
         corners = cv2.goodFeaturesToTrack(images[-1], 400, 0.001, 8)[:, 0].astype(np.int64)
         pixels.append(corners + 0.5)
-        rays = np.column_stack([pixels[-1], np.ones(len(corners))]) @ np.linalg.inv(camera.K).T
-        depth = film.depth(frame)[corners[:, 1], corners[:, 0], None]
-        points.append(depth * rays @ T[:3, :3].T + T[:3, 3])
+        points.append(unproject(film.depth(frame), camera.K, T)[corners[:, 1], corners[:, 0]])
     view = np.repeat(np.arange(len(AT_A_DOOR)), [len(one) for one in points])
     return PosedImages(
         keyframe=np.arange(len(AT_A_DOOR)),
