@@ -27,8 +27,9 @@ import numpy as np
 from benchmarks.continued import measured, options
 from pipeline.contract import Array, Context, Event, Keyframes, Loss, Metric, Views, Warn
 from pipeline.errors import PartNotMade
-from stages.pose import _parallax, colmap, odometry
-from stages.pose._places import select
+from stages.pose import colmap, odometry
+from stages.pose._matching import parallax
+from stages.pose._matching.selection import select
 from tests.support.scenes import Segment, Truth, compose, film, trajectory_error
 from tests.support.scenes.atlas import paint
 from tests.support.scenes.geometry import rigid, turn
@@ -408,7 +409,7 @@ def table(results: list[Result]) -> Iterator[str]:
 def main() -> None:
     arguments = options(__doc__ or "", rooms=8, results="agreement.jsonl", flags=["--live"])
     # Its test for parallax takes a third of the time; here it need only tell that there is some.
-    _parallax.PAIRS = 12
+    parallax.PAIRS = 12
     measure = partial(result_of, live=arguments.live)
     results = measured(arguments.results, Result, cases(arguments.rooms), measure)
     print("\n".join(table(results)))

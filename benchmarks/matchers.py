@@ -31,7 +31,7 @@ from safetensors.torch import save_file
 
 from benchmarks.rounds import against_loop
 from pipeline.contract import Context, Keyframes
-from stages.pose._kornia import glue_configuration
+from stages.pose._learned.kornia import glue_configuration
 from stages.pose.learned import Config, Model
 from tests.support.scenes import tour
 

@@ -25,7 +25,7 @@ from benchmarks.pose import cases, keyframes_of
 from pipeline.contract import Context, Views
 from pipeline.worker.allocator import keep_freed
 from stages.pose import odometry
-from stages.pose._places import select
+from stages.pose._matching.selection import select
 from tests.support.paths import DATA
 from tests.support.scenes import trajectory_error
 

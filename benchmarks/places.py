@@ -22,7 +22,7 @@ from benchmarks.continued import measured, options
 from pipeline.contract import Array, Context, Event, Keyframes, Loss, Views
 from pipeline.errors import PartNotMade
 from stages.pose import colmap, odometry
-from stages.pose._places import select
+from stages.pose._matching.selection import select
 from tests.support.scenes import arc, trajectory_error
 from tests.support.scenes.shared_things import HALF_M, film_with
 

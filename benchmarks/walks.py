@@ -35,7 +35,7 @@ from benchmarks.continued import measured
 from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.worker.allocator import keep_freed
 from stages.pose import odometry
-from stages.pose._places import select
+from stages.pose._matching.selection import select
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.films import around, film
 from tests.support.scenes.paths import Segment, with_turn_radius

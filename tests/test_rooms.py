@@ -41,8 +41,17 @@ LIBRARIES = ("_kernels", "_geometry", "_networks", "_gaussians", "_formats", "_r
 OPEN_TO_STAGES = ("contract", "weights", "errors", "atomic", "machine", "shared_memory")
 """All that a stage may import of `pipeline/`."""
 
-WAY_OF_A_PICTURE = (("_bitstream", "_datasets"), ("_video", "_images"), ("_file", "_camera"))
-"""Folders of `stages/decode/`; those on one line do not know each other."""
+FOLDERS_OF_STEPS = {
+    "decode": (("_bitstream", "_datasets"), ("_video", "_images"), ("_file", "_camera")),
+    "pose": (
+        ("_matching",),
+        ("_learned", "_mapping"),
+        ("_calibration",),
+        ("_places",),
+        ("_growing",),
+    ),
+}
+"""From the bottom up; folders in one tuple do not know each other."""
 
 SHARED_BY_STEPS = {
     # Disparity is flow between two views: the same network, weights, tiles and way back.
@@ -219,13 +228,15 @@ def test_a_step_imports_no_other_step() -> None:
     assert wrong == []
 
 
-def test_the_folders_of_decode_follow_the_way_of_a_picture() -> None:
-    floor = {name: number for number, row in enumerate(WAY_OF_A_PICTURE) for name in row}
+@pytest.mark.parametrize("step", FOLDERS_OF_STEPS)
+def test_a_folder_of_a_step_imports_only_folders_below_it(step: str) -> None:
+    floor = {name: number for number, row in enumerate(FOLDERS_OF_STEPS[step]) for name in row}
+    assert {path.parent.name for path in ROOT.glob(f"stages/{step}/*/__init__.py")} == set(floor)
     wrong = []
     for module, others in IMPORTS.items():
-        folder = module.removeprefix("stages.decode.").split(".")[0]
+        folder = module.removeprefix(f"stages.{step}.").split(".")[0]
         for other in others if folder in floor else ():
-            below = other.removeprefix("stages.decode.").split(".")[0]
+            below = other.removeprefix(f"stages.{step}.").split(".")[0]
             if below != folder and floor.get(below, -1) >= floor[folder]:
                 wrong.append((module, other))
     assert wrong == []

@@ -22,9 +22,9 @@ from pipeline.errors import UsageError
 from stages._geometry.transforms import invert, rotation_angle_deg, without_scale
 from stages._rendering.run_cameras import RunCameras
 from stages.export._stretches import LEAST_SHARED, Cloud, Stretch, cameras_of, point_spacing
-from stages.pose._loops import twins_warning
-from stages.pose._pose_graph import PoseGraph, covisible
-from stages.pose._revisits import (
+from stages.pose._places.loops import twins_warning
+from stages.pose._places.pose_graph import PoseGraph, covisible
+from stages.pose._places.revisits import (
     LEAST_VIEWS,
     OrientedPoints,
     Revisit,

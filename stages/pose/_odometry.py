@@ -15,31 +15,35 @@ from pydantic import Field
 
 from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.errors import later
-from stages.pose._adjustment import focal_deviation, loss_scale_px, with_better_intrinsics
-from stages.pose._agreement import agreement, posed_features
-from stages.pose._baselines import pairs_with_baseline, rows_with_baseline
-from stages.pose._cameras import with_usable_intrinsics
-from stages.pose._coverage import Coverage
-from stages.pose._doubts import Doubts, LensDoubts, stretch_warning
-from stages.pose._failure_reasons import enough_views, why_no_motion
-from stages.pose._focal_length import (
+from stages.pose._calibration.lenses import has_zoomed
+from stages.pose._calibration.right_angles import RIGHT_ANGLE_WARNING
+from stages.pose._calibration.slow_zoom import zooms_slowly
+from stages.pose._calibration.zoom import may_zoom
+from stages.pose._growing.coverage import Coverage
+from stages.pose._growing.doubts import Doubts, LensDoubts, stretch_warning
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._growing.place_mapper import SMALL
+from stages.pose._growing.readouts import Readouts, rectified
+from stages.pose._mapping.adjustment import focal_deviation, loss_scale_px, with_better_intrinsics
+from stages.pose._mapping.agreement import agreement, posed_features
+from stages.pose._mapping.baselines import pairs_with_baseline, rows_with_baseline
+from stages.pose._mapping.cameras import with_usable_intrinsics
+from stages.pose._mapping.focal_length import (
     STABILIZED_WARNING,
     has_evidence,
     is_straight_estimate,
     keeps_focal_length,
     rough_focal_warning,
 )
-from stages.pose._front_end import FrontEnd
-from stages.pose._growing_models import GrowingModels
-from stages.pose._lenses import has_zoomed
-from stages.pose._loops import twins_warning
-from stages.pose._mapping_options import MappingOptions
-from stages.pose._model_arrays import ModelArrays
-from stages.pose._place_mapper import SMALL
-from stages.pose._places import select, with_largest
-from stages.pose._readouts import Readouts, rectified
-from stages.pose._right_angles import RIGHT_ANGLE_WARNING
-from stages.pose._slow_zoom import zooms_slowly
+from stages.pose._mapping.model_arrays import ModelArrays
+from stages.pose._mapping.options import MappingOptions
+from stages.pose._mapping.undistortion import UndistortedKeyframes
+from stages.pose._mapping.views import views_from
+from stages.pose._matching.failure_reasons import enough_views, why_no_motion
+from stages.pose._matching.front_end import FrontEnd
+from stages.pose._matching.selection import select
+from stages.pose._places.loops import twins_warning
+from stages.pose._places.splitting import with_largest
 from stages.pose._structure import (
     GOOD_SHARE,
     Attempt,
@@ -47,9 +51,6 @@ from stages.pose._structure import (
     Reconstruction,
     StructureFromMotion,
 )
-from stages.pose._undistortion import UndistortedKeyframes
-from stages.pose._views import views_from
-from stages.pose._zoom import may_zoom
 
 pycolmap = later("pycolmap")
 

@@ -14,7 +14,7 @@ import numpy as np
 
 from pipeline.contract import Array
 from stages._geometry.transforms import OPENCV_FROM_OPENGL, invert
-from stages.pose._epipolar import ViewMatches, deviation
+from stages.pose._matching.epipolar import ViewMatches, deviation
 
 __all__ = ["READINGS", "Reading", "agreeing_share", "focal_factor"]
 

@@ -1,17 +1,17 @@
 """Structure from motion with COLMAP on the features of any front end.
 
-The incremental mapper builds the model, and a final adjustment refines it (`_adjustment.py`). One
+The incremental mapper builds the model, and a final adjustment refines it (`_mapping/`). One
 camera is assumed per shot, with estimated focal length and radial distortion, unless the source
 gives intrinsics: they are the initial values, and are kept unless the images contradict them.
-A camera that does not turn needs its field of view, see `_focal_length.py`.
+A camera that does not turn needs its field of view, see `_mapping/focal_length.py`.
 
 If the first attempt leaves out more than a twentieth of the keyframes of its shots, others follow:
 a separate focal length for every keyframe (for a lens that zoomed), then all pairs with twice the
 features. The best attempt is used, the first on a tie. If it disagrees with its images, and these
-show a zoom, they are added one by one as in a growing place: see `_zoom.py`.
+show a zoom, they are added one by one as in a growing place: see `_calibration/zoom.py`.
 
 A camera that is static, or only rotates or zooms, is detected before mapping, since COLMAP would
-register it: see `_geometry/static_camera.py` and `_parallax.py`.
+register it: see `_geometry/static_camera.py` and `_matching/parallax.py`.
 """
 
 from __future__ import annotations
@@ -27,50 +27,51 @@ import numpy as np
 from pipeline.contract import Array, Context, Keyframes, Loss, Views
 from pipeline.contract.places import context_of_place
 from pipeline.errors import PartNotMade, later
-from stages.pose._adjustment import adjust
-from stages.pose._agreement import NEAR, Agreement, agreement, posed_features
-from stages.pose._cameras import (
+from stages.pose._calibration.focal_prior import prior_warning
+from stages.pose._calibration.lenses import has_zoomed, zoom_warning
+from stages.pose._calibration.pixel_aspect import aspect_warning
+from stages.pose._calibration.slow_zoom import with_own_focal_lengths, zooms_slowly
+from stages.pose._calibration.zoom import end_of_zoom, may_zoom
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._mapping.adjustment import adjust
+from stages.pose._mapping.agreement import NEAR, Agreement, agreement, posed_features
+from stages.pose._mapping.cameras import (
     FOCAL_GUESS,
     FOCAL_GUESSES,
     cameras_for,
     with_usable_intrinsics,
 )
-from stages.pose._colmap_stage import ColmapStage
-from stages.pose._failure_reasons import (
+from stages.pose._mapping.colmap_stage import ColmapStage
+from stages.pose._mapping.fisheye import has_barrel_distortion, replaces_ordinary
+from stages.pose._mapping.focal_length import (
+    focal_warning,
+    is_far_too_long,
+    unusual_lens_warning,
+    wide_lens_warning,
+)
+from stages.pose._mapping.mapper import fill_database, map_globally, map_incrementally
+from stages.pose._mapping.options import MappingOptions
+from stages.pose._mapping.turn_warning import turn_warning
+from stages.pose._mapping.views import views_from
+from stages.pose._matching.failure_reasons import (
     left_out,
     listed,
     why_no_model,
     why_no_motion,
     why_nothing_to_map,
 )
-from stages.pose._features import Features
-from stages.pose._fisheye import has_barrel_distortion, replaces_ordinary
-from stages.pose._focal_length import (
-    focal_warning,
-    is_far_too_long,
-    unusual_lens_warning,
-    wide_lens_warning,
-)
-from stages.pose._focal_prior import prior_warning
-from stages.pose._front_end import FrontEnd
-from stages.pose._growing_models import GrowingModels
-from stages.pose._joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
-from stages.pose._lenses import has_zoomed, zoom_warning
-from stages.pose._loops import twins_warning
-from stages.pose._mapping import fill_database, map_globally, map_incrementally
-from stages.pose._mapping_options import MappingOptions
-from stages.pose._matching import Pair, choose_pairs, verify
-from stages.pose._open_loops import close_open_loops
-from stages.pose._parallax import ParallaxEvidence, parallax_evidence
-from stages.pose._patch_alignment import compile_kernels
-from stages.pose._pixel_aspect import aspect_warning
-from stages.pose._places import join_places, reconstruct_places, select
-from stages.pose._same_place import keep_one_place, show_one_place
-from stages.pose._slow_zoom import with_own_focal_lengths, zooms_slowly
-from stages.pose._turn_warning import turn_warning
-from stages.pose._views import views_from
-from stages.pose._weak_joins import weak_join_warning
-from stages.pose._zoom import end_of_zoom, may_zoom
+from stages.pose._matching.features import Features
+from stages.pose._matching.front_end import FrontEnd
+from stages.pose._matching.pairs import Pair, choose_pairs, verify
+from stages.pose._matching.parallax import ParallaxEvidence, parallax_evidence
+from stages.pose._matching.patch_alignment import compile_kernels
+from stages.pose._matching.selection import select
+from stages.pose._places.joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
+from stages.pose._places.loops import twins_warning
+from stages.pose._places.open_loops import close_open_loops
+from stages.pose._places.same_place import keep_one_place, show_one_place
+from stages.pose._places.splitting import join_places, reconstruct_places
+from stages.pose._places.weak_joins import weak_join_warning
 
 pycolmap = later("pycolmap")
 
@@ -113,7 +114,7 @@ class Attempt:
     masked: bool = False
     """Whether masked pixels were left out."""
     turned: bool = False
-    """Whether its poses need points with little parallax, see `_turns.py`."""
+    """Whether its poses need points with little parallax, see `_growing/turns.py`."""
 
     @property
     def views(self) -> int:

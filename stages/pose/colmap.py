@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from stages.pose._front_end import FrontEnd, SiftFrontEnd
-from stages.pose._mapping_options import MappingOptions
+from stages.pose._mapping.options import MappingOptions
+from stages.pose._matching.front_end import FrontEnd, SiftFrontEnd
 from stages.pose._structure import StructureFromMotion
 
 __all__ = ["Config", "Model"]

@@ -18,16 +18,16 @@ from pydantic import Field
 from pipeline.contract import Array, Keyframes, Options, Views
 from pipeline.errors import PartNotMade, later
 from stages._geometry.transforms import invert
-from stages.pose._cameras import cameras_for
-from stages.pose._colmap_stage import ColmapStage
-from stages.pose._epipolar import ViewMatches, matches_of
-from stages.pose._failure_reasons import listed
-from stages.pose._front_end import SiftFrontEnd
-from stages.pose._mapping import fill_database, triangulate
-from stages.pose._matching import choose_pairs, verify
-from stages.pose._places import select
+from stages.pose._mapping.cameras import cameras_for
+from stages.pose._mapping.colmap_stage import ColmapStage
+from stages.pose._mapping.mapper import fill_database, triangulate
+from stages.pose._mapping.views import views_from
+from stages.pose._matching.epipolar import ViewMatches, matches_of
+from stages.pose._matching.failure_reasons import listed
+from stages.pose._matching.front_end import SiftFrontEnd
+from stages.pose._matching.pairs import choose_pairs, verify
+from stages.pose._matching.selection import select
 from stages.pose._readings import READINGS, Reading, agreeing_share, focal_factor
-from stages.pose._views import views_from
 
 pycolmap = later("pycolmap")
 

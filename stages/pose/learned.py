@@ -21,9 +21,9 @@ from pipeline.contract import Context, Resources
 from pipeline.errors import require
 from pipeline.weights import Checkpoint, Weights, own_file
 from stages._networks.checkpoints import LearnedOptions, check_device, device_of, resources_of
-from stages.pose import _known_weights as known_weights
-from stages.pose._front_end import FrontEnd
-from stages.pose._mapping_options import MappingOptions
+from stages.pose._learned import known_weights
+from stages.pose._mapping.options import MappingOptions
+from stages.pose._matching.front_end import FrontEnd
 from stages.pose._structure import StructureFromMotion
 
 __all__ = ["Config", "Model"]
@@ -158,24 +158,28 @@ class Model(StructureFromMotion[Config]):
         self._front_end = self._built()
 
     def _built(self) -> FrontEnd:
-        from stages.pose import _learned
+        from stages.pose._learned import front_ends
 
         sure, threads = max(2, self.config.overlap), self.context.threads
         threads = threads if self.device == "cpu" else 1
         if self.config.matcher == "efficient_loftr":
             matcher = self._transformers()[1]
-            return _learned.DetectorFreeFrontEnd(
+            return front_ends.DetectorFreeFrontEnd(
                 matcher, sure=sure, threads=threads, warn=self.warn
             )
         found = self._kornia() if self._checkpoint is None else self._transformers()
         batch = self.config.batch or (GPU_BATCH if self.device == "cuda" else 1)
-        return _learned.LearnedFrontEnd(
+        return front_ends.LearnedFrontEnd(
             *found, sure=sure, batch=batch, threads=threads, warn=self.warn
         )
 
     def _kornia(self) -> tuple[Any, Any]:
         """Return kornia's detector and the matcher of its keypoints."""
-        from stages.pose._kornia import KorniaDetector, KorniaLightGlue, NearestNeighborMatcher
+        from stages.pose._learned.kornia import (
+            KorniaDetector,
+            KorniaLightGlue,
+            NearestNeighborMatcher,
+        )
 
         config, device, weights = self.config, self.device, self.weights
         side = config.working_side or KORNIA_SIDE
@@ -186,8 +190,8 @@ class Model(StructureFromMotion[Config]):
 
     def _transformers(self) -> tuple[Any, Any]:
         """Return the detector of transformers, None for efficient_loftr, and the matcher."""
-        from stages.pose._kornia import NearestNeighborMatcher
-        from stages.pose._transformers import EfficientLoftr, LightGlue, SuperPoint
+        from stages.pose._learned.kornia import NearestNeighborMatcher
+        from stages.pose._learned.transformers import EfficientLoftr, LightGlue, SuperPoint
 
         weights = self._checkpoint
         assert weights is not None

@@ -10,7 +10,7 @@ from typing import Literal
 from pydantic import Field
 
 from stages.pose import learned
-from stages.pose._front_end import FrontEnd
+from stages.pose._matching.front_end import FrontEnd
 from stages.pose._odometry import Odometry, OdometryOptions
 
 __all__ = ["Config", "Model"]

@@ -11,7 +11,7 @@ keyframes that are kept: for cameras, and for videos that are too long for `pose
 from __future__ import annotations
 
 from stages.pose import colmap
-from stages.pose._fast_sift import compile_kernels
+from stages.pose._matching.fast_sift import compile_kernels
 from stages.pose._odometry import EXACT, Odometry, OdometryOptions
 
 __all__ = ["Config", "Model"]

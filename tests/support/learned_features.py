@@ -12,7 +12,7 @@ import torch
 import transformers
 from safetensors.torch import save_file
 
-from stages.pose._kornia import glue_configuration
+from stages.pose._learned.kornia import glue_configuration
 
 SHARP = 60.0
 """Random matchers are unsure of everything; with so much larger similarities they decide."""

@@ -10,7 +10,7 @@ from pipeline.contract.stage import find, options_of
 from pipeline.errors import SourceError
 from pipeline.worker import ClipMetadata
 from pipeline.worker.clip_source import ClipSource
-from stages.pose._undistortion import Undistortion
+from stages.pose._mapping.undistortion import Undistortion
 from tests.support.image_folders import save, transforms
 from tests.support.media import HEIGHT, WIDTH, Reported, number_of, numbered, read, sample
 from tests.support.motions import opened

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Event, Frames, Keyframes, Motion, Overlay, Source, Warn
-from stages.pose._failure_reasons import why_no_motion
+from stages.pose._matching.failure_reasons import why_no_motion
 from tests.support.motions import clip_of, opened
 from tests.support.overlays import Draw, bars, bonnet, clock, logo, over, subtitle, vignette
 from tests.support.scenes import alone

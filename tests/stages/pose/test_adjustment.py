@@ -9,13 +9,13 @@ import pytest
 
 from pipeline.contract import Keyframes
 from stages._geometry.transforms import invert
-from stages.pose._adjustment import focal_deviation, solve, solve_quickly
-from stages.pose._cameras import cameras_for
-from stages.pose._front_end import SiftFrontEnd
-from stages.pose._mapping import fill_database, map_globally, triangulate
-from stages.pose._matching import choose_pairs, verify
+from stages.pose._mapping.adjustment import focal_deviation, solve, solve_quickly
+from stages.pose._mapping.cameras import cameras_for
+from stages.pose._mapping.mapper import fill_database, map_globally, triangulate
+from stages.pose._mapping.refinement import refine_observations
+from stages.pose._matching.front_end import SiftFrontEnd
+from stages.pose._matching.pairs import choose_pairs, verify
 from stages.pose._odometry import MOST_DEVIATION
-from stages.pose._refinement import refine_observations
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.stages.pose.test_pose import keyframes_of, pose
 from tests.support.scenes import Truth, alone, arc, trajectory_error

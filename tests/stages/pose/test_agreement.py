@@ -11,8 +11,8 @@ from pipeline.contract import Keyframes, Loss
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import OPENCV_FROM_OPENGL, invert
 from stages.pose import colmap, given
-from stages.pose._agreement import Agreement, PosedFeatures, agreement
-from stages.pose._matching import Pair
+from stages.pose._mapping.agreement import Agreement, PosedFeatures, agreement
+from stages.pose._matching.pairs import Pair
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import Segment, Truth, compose, film, trajectory_error
 from tests.support.scenes.misleading import cameras_of, hall_film, mirrored, mirrored_film

@@ -10,12 +10,12 @@ from pipeline.contract import Context, Event, Keyframes, Metric, Progress, Views
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import invert, project
 from stages.pose import colmap
-from stages.pose._correspondences import MERGE_PX, Correspondences, features_of
-from stages.pose._features import Features
-from stages.pose._front_end import FrontEnd
-from stages.pose._image_transform import ImageTransform
-from stages.pose._kornia import NearestNeighborMatcher
-from stages.pose._learned import DetectorFreeFrontEnd, LearnedFrontEnd
+from stages.pose._learned.correspondences import MERGE_PX, Correspondences, features_of
+from stages.pose._learned.front_ends import DetectorFreeFrontEnd, LearnedFrontEnd
+from stages.pose._learned.image_transform import ImageTransform
+from stages.pose._learned.kornia import NearestNeighborMatcher
+from stages.pose._matching.features import Features
+from stages.pose._matching.front_end import FrontEnd
 from stages.pose.learned import Config, Model
 from tests.stages.pose.test_pose import keyframes_of
 from tests.support.scenes import Truth, alone, trajectory_error

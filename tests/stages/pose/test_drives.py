@@ -14,14 +14,14 @@ from pipeline.contract import Context, Keyframes, Views
 from stages._geometry.transforms import align_cameras
 from stages.depth import multiview
 from stages.fuse import tsdf
-from stages.pose import _initialization
-from stages.pose._adaptive_features import WITH_FINEST
-from stages.pose._cameras import ANY_LENS
-from stages.pose._features import Features
-from stages.pose._front_end import SiftFrontEnd
-from stages.pose._lenses import Lenses
-from stages.pose._mapping import fill_database, map_beginning, map_incrementally
-from stages.pose._matching import match_new
+from stages.pose._calibration.lenses import Lenses
+from stages.pose._growing import initialization
+from stages.pose._mapping.cameras import ANY_LENS
+from stages.pose._mapping.mapper import fill_database, map_beginning, map_incrementally
+from stages.pose._matching.adaptive_features import WITH_FINEST
+from stages.pose._matching.features import Features
+from stages.pose._matching.front_end import SiftFrontEnd
+from stages.pose._matching.pairs import match_new
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes
 from tests.stages.pose.test_real import followed
@@ -103,12 +103,12 @@ def test_the_road_is_in_the_cloud_and_the_refinement_keeps_what_was_there() -> N
 def test_a_first_model_without_an_estimate_has_the_guess_if_that_is_likely(
     guess: float, kept: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_initialization, "focal_share", lambda _: 5.0)
-    monkeypatch.setattr(_initialization, "has_diverged", lambda *_: True)
+    monkeypatch.setattr(initialization, "focal_share", lambda _: 5.0)
+    monkeypatch.setattr(initialization, "has_diverged", lambda *_: True)
     shown, features = until(driven(3.6, 10)[0], 5), [Features.none()] * 5
     pairs = match_new(WITH_FINEST, shown, features, np.arange(5), most=1500, overlap=4)
     database = fill_database(features, Lenses(ANY_LENS).of(shown, guess), pairs)
-    place = _initialization.first_model(database, 6, 0, refine_intrinsics=True)
+    place = initialization.first_model(database, 6, 0, refine_intrinsics=True)
     assert (place is not None) == kept
     if place is not None:
         (camera,) = place.model.cameras.values()

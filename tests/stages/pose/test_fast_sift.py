@@ -4,9 +4,9 @@ import cv2
 import numpy as np
 import pytest
 
-from stages.pose._fast_sift import fast_sift
-from stages.pose._features import extract, match
-from stages.pose._front_end import SiftFrontEnd
+from stages.pose._matching.fast_sift import fast_sift
+from stages.pose._matching.features import extract, match
+from stages.pose._matching.front_end import SiftFrontEnd
 from tests.stages.pose.test_pose import keyframes
 from tests.support.scenes import arc
 

@@ -8,8 +8,10 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Views, Warn
-from stages.pose import _focal_length, _right_angles, colmap, odometry
-from stages.pose._places import select
+from stages.pose import colmap, odometry
+from stages.pose._calibration import right_angles
+from stages.pose._mapping import focal_length
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, keyframes_of, pose
 from tests.support.scenes import Segment, Truth, encode, film
@@ -162,7 +164,7 @@ def test_an_estimate_that_few_lenses_have_is_reported(
 ) -> None:
     running = replace(by_hand, growing=True)
     assert not reported(pose(running, odometry, growth=1)[1])
-    monkeypatch.setattr(_focal_length, "USUAL_DEG", (FOV_DEG + 10, 125.0))
+    monkeypatch.setattr(focal_length, "USUAL_DEG", (FOV_DEG + 10, 125.0))
     (warning,) = reported(pose(running, odometry, growth=1)[1])
     assert "below 95 degrees" in warning.text
     assert not reported(pose(running, odometry, growth=1, fov_deg=FOV_DEG)[1])
@@ -172,9 +174,9 @@ def test_an_estimate_that_few_lenses_have_is_reported(
 def test_a_focal_length_that_only_a_slight_tremor_determines_is_reported(
     by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_focal_length, "GOOD_EVIDENCE", np.inf)
-    monkeypatch.setattr(_focal_length, "WIDE_FOCAL", 0)
-    monkeypatch.setattr(_right_angles, "MOST_DEVIATION", 0)
+    monkeypatch.setattr(focal_length, "GOOD_EVIDENCE", np.inf)
+    monkeypatch.setattr(focal_length, "WIDE_FOCAL", 0)
+    monkeypatch.setattr(right_angles, "MOST_DEVIATION", 0)
     (warning,) = reported(pose(until(by_hand, 13), odometry, growth=1)[1])
     assert "several percent off" in warning.text
     assert not warning.lasting

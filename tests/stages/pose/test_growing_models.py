@@ -12,12 +12,12 @@ import pytest
 from pipeline.contract import Context, Keyframes, Views
 from stages._geometry.transforms import invert
 from stages.pose import colmap
-from stages.pose._features import Features
-from stages.pose._growing_models import GrowingModels
-from stages.pose._initialization import LONGEST_WAIT, PATIENCE, Attempts, InitialModel
-from stages.pose._matching import Pair, match_new
-from stages.pose._place_model import PlaceModel
-from stages.pose._places import select
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._growing.initialization import LONGEST_WAIT, PATIENCE, Attempts, InitialModel
+from stages.pose._growing.place_model import PlaceModel
+from stages.pose._matching.features import Features
+from stages.pose._matching.pairs import Pair, match_new
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import Truth, arc, loop, trajectory_error
 from tests.support.scenes.films import film as film_of
@@ -292,7 +292,7 @@ def test_a_keyframe_does_not_jump_to_what_looks_the_same(
         new = [pair for pair in new if pair.j != 8 or pair.i == 7]
         return [*new, Pair(i=2, j=8, inliers=np.column_stack([rows, len(own) + rows]))]
 
-    monkeypatch.setattr("stages.pose._growing_models.match_new", with_a_twin)
+    monkeypatch.setattr("stages.pose._growing.growing_models.match_new", with_a_twin)
     if left_out:
         register = models._register
         models._register = lambda keyframes, row: row != 8 and register(keyframes, row)

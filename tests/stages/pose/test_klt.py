@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Keyframes
-from stages.pose._features import Features, match
-from stages.pose._front_end import SiftFrontEnd
-from stages.pose._klt import with_tracks
-from stages.pose._matching import match_new, pack_matches, unpack_matches
+from stages.pose._matching.features import Features, match
+from stages.pose._matching.front_end import SiftFrontEnd
+from stages.pose._matching.klt import with_tracks
+from stages.pose._matching.pairs import match_new, pack_matches, unpack_matches
 from tests.stages.pose.test_pose import keyframes, keyframes_of
 from tests.support.scenes import Truth
 from tests.support.scenes.films import film

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from stages.pose._growing_models import GrowingModels
-from stages.pose._masking import at_rest
-from stages.pose._model_arrays import ModelArrays
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._mapping.model_arrays import ModelArrays
+from stages.pose._matching.masking import at_rest
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of
 from tests.support.scenes import Segment, film

@@ -16,11 +16,11 @@ import transformers
 from pipeline.contract import Context, Keyframes, Views, Warn
 from pipeline.errors import UsageError
 from stages.pose import learned_odometry
-from stages.pose._features import Features, extract
-from stages.pose._front_end import FrontEnd, PairMatches
-from stages.pose._image_transform import ImageTransform, reduced_size
-from stages.pose._kornia import KorniaDetector
-from stages.pose._places import select
+from stages.pose._learned.image_transform import ImageTransform, reduced_size
+from stages.pose._learned.kornia import KorniaDetector
+from stages.pose._matching.features import Features, extract
+from stages.pose._matching.front_end import FrontEnd, PairMatches
+from stages.pose._matching.selection import select
 from stages.pose.learned import Config, Model
 from tests.stages.pose.test_pose import keyframes
 from tests.support import learned_features as nets
@@ -524,7 +524,7 @@ def test_the_addresses_are_kornias_own() -> None:
     from kornia.feature.aliked import aliked
     from kornia.feature.disk import disk
 
-    from stages.pose._known_weights import DETECTORS, GLUES
+    from stages.pose._learned.known_weights import DETECTORS, GLUES
 
     assert DETECTORS["aliked"].url == aliked._CHECKPOINT_URLS[0].format("aliked-n16")
     assert DETECTORS["disk"].url == disk.urls["depth"][0]

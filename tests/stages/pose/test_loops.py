@@ -13,13 +13,14 @@ import pytest
 
 from pipeline.contract import Context, Keyframes, Loss, Views, Warn
 from pipeline.worker_process import WorkerProcess
-from stages.pose import _growing_models, _place_mapper, colmap, odometry
-from stages.pose._adjustment import solve
-from stages.pose._background_adjustment import BackgroundAdjustment
-from stages.pose._colmap_stage import silence_colmap
-from stages.pose._place_model import PlaceModel
-from stages.pose._places import select
-from stages.pose._pose_graph import Loop, close_loop
+from stages.pose import colmap, odometry
+from stages.pose._growing import growing_models, place_mapper
+from stages.pose._growing.place_model import PlaceModel
+from stages.pose._mapping.adjustment import solve
+from stages.pose._mapping.background_adjustment import BackgroundAdjustment
+from stages.pose._mapping.colmap_stage import silence_colmap
+from stages.pose._matching.selection import select
+from stages.pose._places.pose_graph import Loop, close_loop
 from tests.stages.pose.test_growing_models import grown, poses, walked
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import Truth, loop, trajectory_error
@@ -76,7 +77,7 @@ def test_drift_is_distributed_around_a_loop(
     there_and_back: tuple[Keyframes, np.ndarray], width: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Repeating the turn would leave too little drift to distribute: 0.04 to 0.3 %.
-    monkeypatch.setattr(_growing_models, "turns_away", lambda *_: False)
+    monkeypatch.setattr(growing_models, "turns_away", lambda *_: False)
     shown, true = there_and_back
     shown = stretched(shown, width)
     models = grown(until(shown, 46))
@@ -101,9 +102,9 @@ def test_a_loop_is_closed_by_the_first_keyframe_after_an_outage(
     ends = Loop(recent=[26], early=[1], T_drifted_camera=path[-1], T_world_camera=drifted, scale=1)
     close_loop(models.here, ends)
     closing = Mock(wraps=close_loop)
-    monkeypatch.setattr(_growing_models, "close_loop", closing)
+    monkeypatch.setattr(growing_models, "close_loop", closing)
     # Images this small have few points.
-    monkeypatch.setattr(_growing_models, "AFTER_GAP", 10)
+    monkeypatch.setattr(growing_models, "AFTER_GAP", 10)
     models.add(shown)
     closing.assert_called_once()
     assert trajectory_error(poses(models), film.T_world_camera[rows]).percent < 0.3
@@ -173,9 +174,9 @@ def test_keyframes_are_added_while_all_are_adjusted(
     film: Truth, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keyframes = keyframes_with(np.stack([film.images[i] for i in range(16)]))
-    for module in (_growing_models, _place_mapper):
+    for module in (growing_models, place_mapper):
         monkeypatch.setattr(module, "SMALL", 8)
-    monkeypatch.setattr(_growing_models, "MEANWHILE", 0.3)
+    monkeypatch.setattr(growing_models, "MEANWHILE", 0.3)
     at_once = grown(keyframes)
     began, released, adjust = threading.Event(), threading.Event(), pycolmap.bundle_adjustment
 

@@ -7,7 +7,7 @@ import pycolmap
 import pytest
 
 from pipeline.errors import DiskFull, OutputError
-from stages.pose._model_arrays import ModelArrays, observations_of
+from stages.pose._mapping.model_arrays import ModelArrays, observations_of
 from tests.support.full_disk import file_size_limit
 
 
@@ -55,7 +55,7 @@ def test_a_large_model_gives_the_same_observations_point_by_point(
 ) -> None:
     some = sorted(model.reg_image_ids())[-1:]
     at_once = observations_of(model, some)
-    monkeypatch.setattr("stages.pose._model_arrays.LARGE", 0)
+    monkeypatch.setattr("stages.pose._mapping.model_arrays.LARGE", 0)
     monkeypatch.delattr(ModelArrays, "of")
     assert len(at_once[0])
     for found, expected in zip(observations_of(model, some), at_once, strict=True):

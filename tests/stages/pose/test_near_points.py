@@ -4,7 +4,12 @@ import numpy as np
 import pycolmap
 import pytest
 
-from stages.pose._near_points import SURFACE, near_points, near_points_of, remove_near_points
+from stages.pose._mapping.near_points import (
+    SURFACE,
+    near_points,
+    near_points_of,
+    remove_near_points,
+)
 
 
 def with_near_points(count: int) -> tuple[pycolmap.Reconstruction, list[int]]:

@@ -10,8 +10,8 @@ from pipeline.errors import PartNotMade
 from stages._geometry.static_camera import static_share
 from stages._geometry.transforms import invert
 from stages.pose import odometry
-from stages.pose._coverage import Coverage
-from stages.pose._places import select
+from stages.pose._growing.coverage import Coverage
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.stages.pose.test_pose import keyframes_of
 from tests.support.scenes import Truth, arc, trajectory_error

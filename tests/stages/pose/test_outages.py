@@ -12,17 +12,17 @@ import pytest
 from pipeline.contract import Keyframes, Warn
 from stages._geometry.transforms import invert, unproject
 from stages.pose import odometry
-from stages.pose._agreement import agreement, posed_features
-from stages.pose._cameras import given_camera
-from stages.pose._colmap_stage import silence_colmap
-from stages.pose._growing_models import GrowingModels
-from stages.pose._lenses import Lenses
-from stages.pose._merging import common_world
-from stages.pose._model_arrays import poses_of
-from stages.pose._place_model import PlaceModel
-from stages.pose._posed_images import PosedImages, Surroundings
-from stages.pose._refinement import smoothed
-from stages.pose._same_place import is_confirmed
+from stages.pose._calibration.lenses import Lenses
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._growing.merging import common_world
+from stages.pose._growing.place_model import PlaceModel
+from stages.pose._mapping.agreement import agreement, posed_features
+from stages.pose._mapping.cameras import given_camera
+from stages.pose._mapping.colmap_stage import silence_colmap
+from stages.pose._mapping.model_arrays import poses_of
+from stages.pose._matching.patch_alignment import smoothed
+from stages.pose._places.posed_images import PosedImages, Surroundings
+from stages.pose._places.same_place import is_confirmed
 from tests.stages.pose.test_loops import synthetic
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import trajectory_error
@@ -140,7 +140,7 @@ def test_the_distortion_of_a_young_place_is_examined_again_after_a_join(
         return joined(models, shown, *others)
 
     monkeypatch.setattr(GrowingModels, "_joined", bent)
-    monkeypatch.setattr("stages.pose._lenses.SAME_DISTORTION", 0.001)
+    monkeypatch.setattr("stages.pose._calibration.lenses.SAME_DISTORTION", 0.001)
     (model,) = walked(film, *BEFORE_A_FAR_WALL)[0].all
     assert abs(model.cameras[2].params[3]) < 0.003
 

@@ -11,7 +11,8 @@ import pytest
 from pipeline.contract import Context, Event, Keyframes, Loss, Metric, Views
 from pipeline.errors import PartNotMade
 from stages.pose import _structure, colmap
-from stages.pose._places import join_places, reconstruct_places, select, with_largest
+from stages.pose._matching.selection import select
+from stages.pose._places.splitting import join_places, reconstruct_places, with_largest
 from tests.support.scenes import alone, arc, trajectory_error
 from tests.support.scenes.shared_things import HALF_M, film_with
 

@@ -10,8 +10,8 @@ from pipeline.errors import PartNotMade
 from stages._geometry.static_camera import static_share
 from stages._geometry.transforms import invert, project
 from stages.pose import colmap, given
-from stages.pose._failure_reasons import left_out, listed
-from stages.pose._features import Features, extract, match
+from stages.pose._matching.failure_reasons import left_out, listed
+from stages.pose._matching.features import Features, extract, match
 from tests.support.scenes import Truth, alone, trajectory_error
 
 

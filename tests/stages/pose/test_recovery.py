@@ -8,16 +8,17 @@ import pycolmap
 import pytest
 
 from pipeline.contract import Event, Loss
-from stages.pose import _growing_models, _mapping
-from stages.pose._adaptive_features import WITH_FINEST
-from stages.pose._cameras import ANY_LENS
-from stages.pose._doubts import Doubts
-from stages.pose._features import Features
-from stages.pose._fisheye import is_fisheye
-from stages.pose._growing_models import GrowingModels
-from stages.pose._lenses import Lenses
-from stages.pose._matching import match_new
-from stages.pose._model_arrays import ModelArrays
+from stages.pose._calibration.lenses import Lenses
+from stages.pose._growing import growing_models
+from stages.pose._growing.doubts import Doubts
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._mapping import mapper
+from stages.pose._mapping.cameras import ANY_LENS
+from stages.pose._mapping.fisheye import is_fisheye
+from stages.pose._mapping.model_arrays import ModelArrays
+from stages.pose._matching.adaptive_features import WITH_FINEST
+from stages.pose._matching.features import Features
+from stages.pose._matching.pairs import match_new
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, keyframes_of
 from tests.stages.pose.test_zoom import FPS, assert_true, filmed, grown, opened, state, warnings
@@ -58,7 +59,7 @@ def test_images_that_no_model_fits_are_no_zoom_and_are_seldom_mapped_again(
 ) -> None:
     moves = [Segment("truck-right", 1.5), Segment("handheld", 0.5, 2), Segment("truck-left", 1.5)]
     truth = film(moves, 1, width=320, height=180, fps=48 * FPS, jitter=3)
-    shown, first_model = keyframes(np.array(rolled(truth, 48, 1))), _growing_models.first_model
+    shown, first_model = keyframes(np.array(rolled(truth, 48, 1))), growing_models.first_model
     events: list[Event] = []
     stage, fisheye = opened(events, rolling_shutter=False), list[bool]()
     state(stage, until(shown, 6))
@@ -67,7 +68,7 @@ def test_images_that_no_model_fits_are_no_zoom_and_are_seldom_mapped_again(
         fisheye.append(is_fisheye(database.read_camera(1)))
         return first_model(database, *args, **options)
 
-    monkeypatch.setattr(_growing_models, "first_model", counted)
+    monkeypatch.setattr(growing_models, "first_model", counted)
     state(stage, until(shown, 10))
     assert fisheye == [False]
     assert len(np.unique(grown(stage, shown).intrinsics[:, 0, 0])) == 1
@@ -118,9 +119,9 @@ def test_a_first_model_that_leaves_images_out_is_followed_by_another(
     features = [Features.none()] * 8
     pairs = match_new(WITH_FINEST, shown, features, shown.index, most=500, overlap=4)
     pairs = [pair for pair in pairs if (pair.i < 3) == (pair.j < 3)]
-    database = _mapping.fill_database(features, Lenses(ANY_LENS).of(shown), pairs)
-    monkeypatch.setattr(_mapping, "initial_pairs", lambda *_, **__: [((1, 3), 1), ((4, 8), 1)])
-    model = _mapping.map_beginning(
+    database = mapper.fill_database(features, Lenses(ANY_LENS).of(shown), pairs)
+    monkeypatch.setattr(mapper, "initial_pairs", lambda *_, **__: [((1, 3), 1), ((4, 8), 1)])
+    model = mapper.map_beginning(
         database, seed=0, refine_intrinsics=False, inliers=60, angle_deg=1, from_guess=True
     )
     assert model is not None

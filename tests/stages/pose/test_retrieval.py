@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from stages.pose._features import Features, root_normalized
-from stages.pose._matching import pairs_with_earlier
-from stages.pose._retrieval import most_similar
+from stages.pose._matching.features import Features, root_normalized
+from stages.pose._matching.pairs import pairs_with_earlier
+from stages.pose._matching.retrieval import most_similar
 
 IMAGES, KEYPOINTS = 300, 200
 

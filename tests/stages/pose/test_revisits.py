@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from stages.pose._revisits import Revisit, _consistent
+from stages.pose._places.revisits import Revisit, _consistent
 from tests.support.scenes.geometry import rigid
 
 

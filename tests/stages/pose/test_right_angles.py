@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Array, Event, Keyframes
-from stages.pose import _right_angles
-from stages.pose._places import select
-from stages.pose._right_angles import RIGHT_ANGLE_WARNING, right_angle_stretches
+from stages.pose._calibration import right_angles
+from stages.pose._calibration.right_angles import RIGHT_ANGLE_WARNING, right_angle_stretches
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_focal_length import focal_ratio, with_intrinsics
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of
@@ -84,9 +84,9 @@ def test_the_assumption_is_part_of_a_snapshot(shown: Keyframes) -> None:
 @pytest.fixture
 def oblique(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the planes ask for a focal length that is 15 % too long."""
-    found = _right_angles.right_angle_stretches
+    found = right_angles.right_angle_stretches
     monkeypatch.setattr(
-        _right_angles, "right_angle_stretches", lambda xyz: [1.15 * one for one in found(xyz)]
+        right_angles, "right_angle_stretches", lambda xyz: [1.15 * one for one in found(xyz)]
     )
 
 

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Event, Keyframes, Loss, Metric, Views
-from stages.pose._places import select
-from stages.pose._readout import Readout
-from stages.pose._undistortion import Resampling
+from stages.pose._mapping.readout import Readout
+from stages.pose._mapping.undistortion import Resampling
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.stages.pose.test_zoom import grown, opened, state, warnings

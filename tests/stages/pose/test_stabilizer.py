@@ -9,11 +9,11 @@ import pytest
 
 from benchmarks import agreement, walks
 from pipeline.contract import Event, Keyframes, Metric, Views
-from stages.pose._focal_length import STABILIZED_WARNING
-from stages.pose._places import select
-from stages.pose._readout import Readout
-from stages.pose._readout_fit import offset_among
-from stages.pose._undistortion import Resampling
+from stages.pose._calibration.readout_fit import offset_among
+from stages.pose._mapping.focal_length import STABILIZED_WARNING
+from stages.pose._mapping.readout import Readout
+from stages.pose._mapping.undistortion import Resampling
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.stages.pose.test_rolling_shutter import BAR_PERCENT, error_percent, readouts_ms

@@ -7,7 +7,7 @@ import pytest
 from scipy.spatial.transform import Rotation
 
 from pipeline.contract import Views
-from stages.pose._turn_warning import turn_warning
+from stages.pose._mapping.turn_warning import turn_warning
 from tests.support.posed import posed_views
 from tests.support.scenes import alone
 

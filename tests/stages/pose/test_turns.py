@@ -15,10 +15,11 @@ import pycolmap
 import pytest
 
 from pipeline.contract import Context, Keyframes, Views
-from stages.pose import _turns, colmap, odometry
-from stages.pose._growing_models import GrowingModels
-from stages.pose._places import select
-from stages.pose._turns import contradicts_turn
+from stages.pose import colmap, odometry
+from stages.pose._growing import turns
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._growing.turns import contradicts_turn
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_pose import keyframes as keyframes_with
 from tests.support.scenes import encode, trajectory_error
 from tests.support.scenes.films import film
@@ -121,7 +122,7 @@ def test_close_keyframes_do_not_shorten_the_baseline(step_deg: float, neighbors:
         )
 
     window: Any = SimpleNamespace(images=[*map(image, range(16))])
-    assert _turns._widest_px(window, depth=100) == neighbors
+    assert turns._widest_px(window, depth=100) == neighbors
 
 
 def test_a_step_after_a_turn_must_fit_its_matches() -> None:
@@ -140,7 +141,7 @@ def test_a_step_after_a_turn_must_fit_its_matches() -> None:
 
 def test_steps_that_contradict_a_turn_begin_a_place(monkeypatch: pytest.MonkeyPatch) -> None:
     keyframes, truth = filmed(0.0)
-    monkeypatch.setattr(_turns, "WORSE", 0.0)
+    monkeypatch.setattr(turns, "WORSE", 0.0)
     stage = opened()
     turned = followed(stage, select(keyframes, keyframes.index < TURN.stop + 2))
     assert turned.index[-1] in TURN

@@ -7,7 +7,7 @@ import numpy as np
 import pycolmap
 import pytest
 
-from stages.pose._undistortion import UndistortedKeyframes, Undistortion
+from stages.pose._mapping.undistortion import UndistortedKeyframes, Undistortion
 from tests.stages.pose.test_pose import keyframes
 
 

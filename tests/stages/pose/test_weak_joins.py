@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from stages.pose._weak_joins import weak_join_warning
+from stages.pose._places.weak_joins import weak_join_warning
 from tests.stages.pose.test_places import keyframes, views
 
 Surface = tuple[tuple[int, int], tuple[float, float, float], float]

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Loss, Views, Warn
-from stages.pose import _zoom, odometry
-from stages.pose._growing_models import GrowingModels
-from stages.pose._places import select
-from stages.pose._zoom import camera_after
+from stages.pose import odometry
+from stages.pose._calibration.zoom import camera_after
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._matching.selection import select
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of, pose
 from tests.support.scenes import Effects, Segment, Truth, film, trajectory_error
@@ -195,7 +195,7 @@ def test_a_step_of_a_zoom_that_goes_on_may_fit_worse_than_its_neighbor(zoom: Tru
 def test_a_zoom_right_after_a_turn_on_the_spot_needs_more_evidence(
     zoom: Truth, monkeypatch: pytest.MonkeyPatch, count: int, taken: bool
 ) -> None:
-    monkeypatch.setattr(_zoom, "SIGNIFICANT_IN_TURN", np.inf)
+    monkeypatch.setattr("stages.pose._calibration.zoom.SIGNIFICANT_IN_TURN", np.inf)
     models = GrowingModels(
         features=800, overlap=4, angle_deg=6, refine_intrinsics=True, exact=True, seed=0
     )

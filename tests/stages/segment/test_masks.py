@@ -33,8 +33,8 @@ from pipeline.errors import PartNotMade
 from pipeline.storage import RunFolder
 from pipeline.worker.event_log import EventLog
 from stages._formats.packed_masks import packed, unpacked
-from stages.pose._features import Features
-from stages.pose._front_end import SiftFrontEnd, drop_invalid
+from stages.pose._matching.features import Features
+from stages.pose._matching.front_end import SiftFrontEnd, drop_invalid
 from stages.track._object_track import assigned
 from tests.support import results
 from tests.support.motions import clip_of

@@ -1,0 +1,1 @@
+"""Models that grow while the keyframes arrive; start at `growing_models.py`."""

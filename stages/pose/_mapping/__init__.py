@@ -1,0 +1,1 @@
+"""One COLMAP model: its cameras, mapping, adjustment and checks; start at `mapper.py`."""

@@ -1,0 +1,261 @@
+"""Whether the motion of a camera determines its focal length.
+
+Without a rotation it does not: any other focal length fits the images equally well, with a scene
+that is stretched along the viewing direction (Sturm, Critical motion sequences for monocular
+self-calibration, 1997). Measured on rendered films from a slider: up to 132 % off, with a median
+residual of 0.06 px. The tremor of a hand usually suffices for a few percent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import numpy as np
+
+from pipeline.contract import Array
+from pipeline.errors import later
+from stages._geometry.transforms import invert
+from stages.pose._mapping.fisheye import is_fisheye
+from stages.pose._mapping.model_arrays import poses_of
+
+pycolmap = later("pycolmap")
+
+__all__ = [
+    "FOCAL_ADVICE",
+    "LIKELY_FOCAL",
+    "STABILIZED_WARNING",
+    "WIDE_FOCAL",
+    "allows_focal_length",
+    "determines_focal_length",
+    "field_of_view_deg",
+    "focal_share",
+    "focal_warning",
+    "has_diverged",
+    "has_evidence",
+    "has_prior",
+    "is_far_too_long",
+    "is_sideways_estimate",
+    "is_straight_estimate",
+    "keeps_focal_length",
+    "rough_focal_warning",
+    "turns_farther",
+    "unusual_lens_warning",
+    "wide_lens_warning",
+]
+
+FOCAL_ADVICE = (
+    "give the field of view, such as pose.fov_deg=70, or turn the camera a little while it moves"
+)
+STABILIZED_WARNING = (
+    "the camera has an image stabilizer and moves without turning, so its focal length is unknown "
+    f"and the place may be too deep or too shallow: {FOCAL_ADVICE}"
+)
+ENOUGH_TURN = np.radians(2.0)
+"""RMS angle between the optical axes and their mean from which an estimate is better than a prior.
+Measured on rendered films: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
+that the model lacks, hence the margin."""
+LEAST_TURN, FARTHER = np.radians(1.0), 1.5
+"""Angle between an optical axis and the mean one, and its factor on that of all other images, from
+which an estimate of the focal length is to be repeated."""
+LEAST_EVIDENCE = 3.0
+"""Value of `_evidence` below which a focal length is unknown. Measured on 48 models of rendered
+films that go straight: below, 13 of 23 are 8 to 132 % off; above, none more than 4.3 %."""
+GOOD_EVIDENCE, NO_EVIDENCE = 5.0, 1.0
+"""Values of `_evidence` from which the focal length of a growing model needs no warning, and that
+noise alone reaches. Measured on 32 compressed walks sideways: 3 of the 11 between `LEAST_EVIDENCE`
+and the first are 4 to 7 % off, and those above at most 2.5 %; on 32 sliders, up to 0.8."""
+HIDDEN, MOST_HIDDEN = 0.2, 0.05
+"""Change of the logarithm of a focal length, times the evidence above noise, that the images allow;
+and the largest change that is allowed with `LEAST_EVIDENCE`, where no warning is given."""
+SETTLED = 12
+"""Number of images from which a rough focal length is reported; with fewer, most are rough."""
+SIDEWAYS = 0.5
+"""Largest sine of the angle between a path and the image plane that counts as sideways. Measured on
+16 walks ahead: their focal lengths are at most 1.7 % off."""
+LIKELY_FOCAL = (0.45, 1.2)
+"""Range of focal length over longer side, 96 to 45 degrees of view, that a growing model does not
+leave without evidence. Measured on a slider: from 2.2, a later turn no longer corrected it."""
+LONGEST_FOCAL = 1.8
+"""Such a share from which a model without evidence is probably wrong. Measured before a mirror: 2.5
+in a wrong one; on a slider, 1.35 in one that later images corrected."""
+WIDE_FOCAL, WIDE_IMAGES = 0.65, 8
+"""Such a share, 75 degrees of view, below which a tremor may have been stabilized; and the number
+of images from which that is reported. Measured on seven rendered walks: 0.46 to 0.65 instead of
+0.75 or 0.8, in two of them with residuals like noise."""
+USUAL_DEG = (20.0, 125.0)
+"""Range of fields of view that an estimate is believed in. Measured on real footage with a zoom
+that was taken for a motion: 7 to 12 degrees, and residuals like noise."""
+
+
+def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
+    """Return whether the focal length of all cameras was given, or determined earlier."""
+    return all(camera.has_prior_focal_length for camera in cameras)
+
+
+def determines_focal_length(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the camera of a model has turned enough to estimate its focal length well."""
+    return model.num_reg_images() > 1 and _rms(_axes_and_centers(model)[0]) >= ENOUGH_TURN
+
+
+def turns_farther(model: pycolmap.Reconstruction, image_id: int) -> bool:
+    """Return whether the camera of an image has turned much farther than that of any other."""
+    angles = np.linalg.norm(_axes_and_centers(model)[0], axis=1)
+    own = np.array(model.reg_image_ids()) == image_id
+    return bool(angles[own].item() > max(LEAST_TURN, FARTHER * angles[~own].max()))
+
+
+def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a model has a prior focal length, and its images cannot improve on it."""
+    return has_prior(_cameras(model)) and not determines_focal_length(model)
+
+
+def has_diverged(start: float, after: pycolmap.Reconstruction) -> bool:
+    """Return whether an adjustment led away from likely focal lengths without evidence.
+
+    `start` is the `focal_share` that it began with. Measured on a slider: in two of four starts it
+    fell to 2 % of the true one, and no further image got a pose.
+    """
+    likely = min(LIKELY_FOCAL[0], start) <= focal_share(after) <= max(LIKELY_FOCAL[1], start)
+    return not likely and _is_unknown(after)
+
+
+def allows_focal_length(model: pycolmap.Reconstruction, factor: float, *, stabilized: bool) -> bool:
+    """Return whether the images would fit as well with an estimated focal length times a factor.
+
+    The tremor of a `stabilized` camera is no evidence: other offsets would explain it as well.
+    """
+    evidence, change = 0.0 if stabilized else _evidence(model), abs(np.log(factor))
+    if change * (evidence - NO_EVIDENCE) > HIDDEN:
+        return False
+    if evidence >= LEAST_EVIDENCE:
+        return bool(change <= MOST_HIDDEN)
+    return LIKELY_FOCAL[0] <= factor * focal_share(model) <= LIKELY_FOCAL[1]
+
+
+def is_straight_estimate(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length has no prior, and the camera moves without a turn."""
+    return not (has_prior(_cameras(model)) or determines_focal_length(model))
+
+
+def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length has no prior, and the camera moves sideways without a turn."""
+    if not is_straight_estimate(model):
+        return False
+    axis = model.image(min(model.reg_image_ids())).viewing_direction()
+    centers = _axes_and_centers(model)[1]
+    return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
+
+
+def is_far_too_long(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length is longer than `LONGEST_FOCAL`, without evidence for it."""
+    return focal_share(model) > LONGEST_FOCAL and _is_unknown(model)
+
+
+def focal_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about an estimated focal length that may be far off; empty if it is not.
+
+    The text has no figures, so that it is the same for every state of a growing place.
+    """
+    if not _is_unknown(model):
+        return ""
+    return (
+        "the camera moves without turning, so its focal length is unknown and the place may be far "
+        f"too deep or too shallow: {FOCAL_ADVICE}"
+    )
+
+
+def rough_focal_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about a focal length that only a slight tremor gives; else nothing."""
+    due = model.num_reg_images() >= SETTLED and is_sideways_estimate(model)
+    if not due or _evidence(model) >= GOOD_EVIDENCE:
+        return ""
+    return (
+        "the camera hardly turns, so its focal length and the depth of the place may be several "
+        f"percent off: {FOCAL_ADVICE}"
+    )
+
+
+def wide_lens_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about a short focal length that only a tremor gives; else nothing.
+
+    A stabilizer removes the motion of the center of the image, but not that of the border against
+    it. That is how a wide lens turns.
+    """
+    wide = focal_share(model) < WIDE_FOCAL and not is_fisheye(next(_cameras(model)))
+    if not (wide and model.num_reg_images() >= WIDE_IMAGES and is_straight_estimate(model)):
+        return ""
+    return (
+        "the camera hardly turns and seems to have a wide lens; if it has an image stabilizer "
+        f"instead, as phones do, the place is too shallow: {FOCAL_ADVICE}"
+    )
+
+
+def unusual_lens_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about an estimated field of view that few cameras have; else nothing."""
+    view_deg = field_of_view_deg(model)
+    narrow = view_deg < USUAL_DEG[0]
+    if not narrow and (view_deg <= USUAL_DEG[1] or is_fisheye(next(_cameras(model)))):
+        return ""
+    return (
+        f"the estimated field of view is {'below' if narrow else 'above'} "
+        f"{USUAL_DEG[0 if narrow else 1]:.0f} degrees: unless the camera has such a lens, the "
+        "place is wrong; keep its zoom fixed, and give the field of view, such as pose.fov_deg=70"
+    )
+
+
+def field_of_view_deg(model: pycolmap.Reconstruction) -> float:
+    """Return the median field of view of the images, across their longer side."""
+    half = 0.5 / focal_share(model)
+    return float(np.degrees(2 * (half if is_fisheye(next(_cameras(model))) else np.arctan(half))))
+
+
+def has_evidence(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the camera turns enough, if only by a tremor, for a rough focal length."""
+    return _evidence(model) >= LEAST_EVIDENCE
+
+
+def focal_share(model: pycolmap.Reconstruction) -> float:
+    """Return the median focal length of the images over their longer side."""
+    return _focal(model)[1]
+
+
+def _is_unknown(model: pycolmap.Reconstruction) -> bool:
+    """Return whether a focal length has no prior, and the camera turns too little to be seen."""
+    return is_straight_estimate(model) and not has_evidence(model)
+
+
+def _evidence(model: pycolmap.Reconstruction) -> float:
+    """Return the image motion at the border that only a rotation explains, in median residuals."""
+    axes, centers = _axes_and_centers(model)
+    # A steady turn along the way does not count: a wrong distortion causes one.
+    along = np.linalg.svd(centers, full_matrices=False)[0][:, :1]
+    turn = _rms(axes - along @ (along.T @ axes))
+    focal_px, share = _focal(model)
+    # A rotation moves the center by the angle times the focal length, and the border by more. An
+    # estimate that is far too short must not be its own evidence.
+    evidence_px = turn * focal_px * (0.5 / max(share, LIKELY_FOCAL[0])) ** 2
+    errors_px = [point.error for point in model.points3D.values() if point.error >= 0]
+    return float(evidence_px / np.median(errors_px or [np.inf]))
+
+
+def _cameras(model: pycolmap.Reconstruction) -> Iterator[pycolmap.Camera]:
+    return (model.image(image_id).camera for image_id in model.reg_image_ids())
+
+
+def _focal(model: pycolmap.Reconstruction) -> tuple[float, float]:
+    """Return the median focal length of the images: in px, and over their longer side."""
+    focal_px = float(np.median([camera.mean_focal_length() for camera in _cameras(model)]))
+    camera = next(_cameras(model))
+    return focal_px, focal_px / max(camera.width, camera.height)
+
+
+def _axes_and_centers(model: pycolmap.Reconstruction) -> tuple[Array, Array]:
+    """Return the optical axes and the centers of the images, less their means, float64 [V, 3]."""
+    T_world_camera = invert(poses_of(map(model.image, model.reg_image_ids())))
+    centered = T_world_camera - T_world_camera.mean(axis=0)
+    return centered[:, :3, 2], centered[:, :3, 3]
+
+
+def _rms(vectors: Array) -> float:
+    """Return the RMS length of vectors [V, 3]; for differences of axes, their angle in rad."""
+    return float(np.linalg.norm(vectors) / np.sqrt(len(vectors)))

@@ -1,0 +1,1 @@
+"""Whether views show the same place: splits, joins and loops; start at `same_place.py`."""
