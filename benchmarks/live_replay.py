@@ -30,9 +30,9 @@ from benchmarks.live_score import GRACE_S, surface_delays
 from pipeline.contract import Array, DepthMaps, Views
 from pipeline.worker.allocator import keep_freed
 from stages._geometry.transforms import align_cameras
-from stages.depth._consistency import count_agreement
-from stages.depth._growing_depth import BESIDE
-from stages.depth._rig import Rig
+from stages.depth._growing.growing_depth import BESIDE
+from stages.depth._matching.consistency import count_agreement
+from stages.depth._matching.rig import Rig
 from tests.support.replay import growing_keyframes, live_stages
 from tests.support.scenes import Similarity, cloud_score
 from tests.support.scenes.live import FILMS

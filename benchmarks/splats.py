@@ -40,7 +40,7 @@ from pipeline.contract.stage import find, options_of
 from pipeline.storage import STATE, RunFolder
 from stages._geometry.transforms import invert, project, scale_intrinsics
 from stages._rendering.point_renderer import splat as draw_discs
-from stages.depth._growing_depth import select_views
+from stages.depth._growing.growing_depth import select_views
 from stages.splat import cpu
 from stages.splat._cpu import CpuBackend
 from stages.splat._initial import initial_gaussians, scene_points

@@ -43,6 +43,7 @@ OPEN_TO_STAGES = ("contract", "weights", "errors", "atomic", "machine", "shared_
 
 FOLDERS_OF_STEPS = {
     "decode": (("_bitstream", "_datasets"), ("_video", "_images"), ("_file", "_camera")),
+    "depth": (("_alignment", "_disparity", "_matching"), ("_growing", "_prediction")),
     "pose": (
         ("_matching",),
         ("_learned", "_mapping"),

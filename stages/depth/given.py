@@ -12,7 +12,7 @@ from pydantic import Field
 
 from pipeline.contract import DepthMaps, Options, Stage, Views
 from pipeline.errors import PartNotMade
-from stages.depth._metric_scale import in_units_of
+from stages.depth._alignment.metric_scale import in_units_of
 
 __all__ = ["Config", "Model"]
 

@@ -19,9 +19,9 @@ import numpy as np
 from pipeline.contract import Context, DepthMaps, Stage, Views
 from stages._geometry.advance import advance
 from stages._kernels.textured_plane import textured_plane
-from stages.depth._growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth
-from stages.depth._photometric_depth import Effort, PhotometricDepth, PhotometricOptions
-from stages.depth._rig import Rig
+from stages.depth._growing.growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth
+from stages.depth._matching.photometric_depth import Effort, PhotometricDepth, PhotometricOptions
+from stages.depth._matching.rig import Rig
 
 __all__ = ["Config", "Model"]
 

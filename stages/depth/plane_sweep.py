@@ -16,11 +16,11 @@ from pydantic import Field
 
 from pipeline.contract import Context, DepthMaps, Options, Stage, Views
 from stages._kernels.textured_plane import textured_plane
-from stages.depth._filter import agreement, depth_maps, neighbors_or_reason, unmasked
-from stages.depth._growing_depth import GrowingDepth
-from stages.depth._photometric_depth import Estimates
-from stages.depth._rig import Rig
-from stages.depth._sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
+from stages.depth._growing.growing_depth import GrowingDepth
+from stages.depth._matching.filter import agreement, depth_maps, neighbors_or_reason, unmasked
+from stages.depth._matching.photometric_depth import Estimates
+from stages.depth._matching.rig import Rig
+from stages.depth._matching.sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
 
 
 class Config(Options):

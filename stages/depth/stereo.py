@@ -24,14 +24,14 @@ from pipeline.contract import Context, DepthMaps, Frames, Resources, Stage, View
 from pipeline.errors import PartNotMade
 from pipeline.shared_memory import GrowingStack
 from pipeline.weights import Weights
-from stages.depth._align import anchors_of
-from stages.depth._consistency import drop_speckles
-from stages.depth._filter import LEAST_SIDE_PX, SPECKLE_SHARE, SPECKLE_STEP
-from stages.depth._growing_depth import AGAIN, select_views
-from stages.depth._kept_views import ImageMap, ImageMaps
-from stages.depth._metric_scale import in_units_of, units_per_m
-from stages.depth._sgbm import sgbm
-from stages.depth._stereo_features import LEAST_MATCHES, LONGEST_SIDE_PX, matched_moves
+from stages.depth._alignment.align import anchors_of
+from stages.depth._alignment.metric_scale import in_units_of, units_per_m
+from stages.depth._disparity.features import LEAST_MATCHES, LONGEST_SIDE_PX, matched_moves
+from stages.depth._disparity.sgbm import sgbm
+from stages.depth._growing.growing_depth import AGAIN, select_views
+from stages.depth._growing.kept_views import ImageMap, ImageMaps
+from stages.depth._matching.consistency import drop_speckles
+from stages.depth._matching.filter import LEAST_SIDE_PX, SPECKLE_SHARE, SPECKLE_STEP
 from stages.flow import raft
 from stages.flow._pairs import working_size
 

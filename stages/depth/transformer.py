@@ -29,13 +29,18 @@ from stages._networks.checkpoints import (
     processor,
 )
 from stages._networks.learned_stage import LearnedStage
-from stages.depth._align import LEAST_POINTS, Alignment, Anchors, Kind, align, anchors_of
-from stages.depth._fill import filled
-from stages.depth._growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth, select_views
-from stages.depth._kept_views import ImageMaps, LeftPlaces
-from stages.depth._networks import network_of
-from stages.depth._photometric_depth import Effort, Estimates, PhotometricDepth, PhotometricOptions
-from stages.depth._prompt import prompt_of
+from stages.depth._alignment.align import LEAST_POINTS, Alignment, Anchors, Kind, align, anchors_of
+from stages.depth._growing.growing_depth import QUICK, QUICK_NEIGHBORS, GrowingDepth, select_views
+from stages.depth._growing.kept_views import ImageMaps, LeftPlaces
+from stages.depth._matching.photometric_depth import (
+    Effort,
+    Estimates,
+    PhotometricDepth,
+    PhotometricOptions,
+)
+from stages.depth._prediction.fill import filled
+from stages.depth._prediction.networks import network_of
+from stages.depth._prediction.prompt import prompt_of
 
 __all__ = ["Config", "Model"]
 
@@ -175,7 +180,7 @@ class Model(LearnedStage[Config]):
         self._kind: Kind = (
             "inverse" if predicts == "inverse" else "affine" if config.shift else "scale"
         )
-        from stages.depth._predict import Predictor
+        from stages.depth._prediction.predict import Predictor
 
         self._predictor = Predictor(
             network,

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from pipeline.errors import PartNotMade
-from stages.depth._align import Anchors, Kind, align, anchors_of
-from stages.depth._robust import robust_fit
+from stages.depth._alignment.align import Anchors, Kind, align, anchors_of
+from stages.depth._alignment.robust import robust_fit
 from tests.support.posed import posed_views
 from tests.support.scenes import Truth, alone
 

@@ -9,9 +9,10 @@ import pytest
 from pipeline.contract import Context, DepthMaps, Metric, Progress, Views
 from pipeline.contract.stage import find, options_of, ports
 from pipeline.errors import PartNotMade
-from stages.depth import _growing_depth, _kept_views, multiview
-from stages.depth._growing_depth import GrowingDepth, select_views
-from stages.depth._photometric_depth import Estimates, _Matcher
+from stages.depth import multiview
+from stages.depth._growing import growing_depth, kept_views
+from stages.depth._growing.growing_depth import GrowingDepth, select_views
+from stages.depth._matching.photometric_depth import Estimates, _Matcher
 from tests.support.posed import posed_views
 from tests.support.scenes import DepthError, Truth, alone, depth_error
 
@@ -202,7 +203,7 @@ def test_a_plane_ends_where_the_images_contradict_it(
     def too_near(rig: object, i: int, planes: object, near: np.ndarray, *_: object) -> np.ndarray:
         return near * np.float32(1.03) * (np.arange(near.shape[1]) % 80 < 40)
 
-    monkeypatch.setattr("stages.depth._photometric_depth.continued", too_near)
+    monkeypatch.setattr("stages.depth._matching.photometric_depth.continued", too_near)
     depth, _ = made("multiview", dataclasses.replace(views, incremental=True))
     assert compared(depth.depth, views, truck).abs_rel < 0.008
 
@@ -250,11 +251,11 @@ def test_only_what_is_new_or_has_moved_is_estimated_again(views: Views) -> None:
 def test_an_old_view_is_confirmed_by_the_maps_beside_it(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_growing_depth, "KEPT", 1)
+    monkeypatch.setattr(growing_depth, "KEPT", 1)
     model = multiview.Model(multiview.Config())
     model.open(Context())
     before = model.process(dataclasses.replace(views, incremental=True)).depth.copy()
-    model._growing._cameras[int(views.index[3])] = _growing_depth.UNKNOWN
+    model._growing._cameras[int(views.index[3])] = growing_depth.UNKNOWN
     monkeypatch.setattr(_Matcher, "rough", lambda *_: pytest.fail("a neighbor is matched again"))
     after = model.process(dataclasses.replace(views, incremental=True)).depth
     assert not np.array_equal(after[3], before[3], equal_nan=True)
@@ -273,7 +274,7 @@ def test_a_place_that_was_left_keeps_its_depth(views: Views, last: range) -> Non
 def test_the_depth_of_places_that_were_left_takes_bounded_memory(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_kept_views, "LEFT_BYTES", 2 * 4 * views.images[0, :, :, 0].size)
+    monkeypatch.setattr(kept_views, "LEFT_BYTES", 2 * 4 * views.images[0, :, :, 0].size)
     growing = GrowingDepth(Counter())
     for rows in (range(2), range(2, 5), range(5, 8)):
         growing.update(part(views, list(rows), growing=True))
@@ -294,7 +295,7 @@ def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> N
 def test_all_views_of_an_archived_state_are_estimated_in_batches(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_growing_depth, "BATCH", 6)
+    monkeypatch.setattr(growing_depth, "BATCH", 6)
     estimator = Counter()
     GrowingDepth(estimator).update(dataclasses.replace(views, growing=True, archived=True))
     assert estimator.asked == views.index.reshape(2, 5).tolist()
@@ -303,7 +304,7 @@ def test_all_views_of_an_archived_state_are_estimated_in_batches(
 def test_the_maps_of_a_rare_state_are_not_kept_twice(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_growing_depth, "LEAP", 6)
+    monkeypatch.setattr(growing_depth, "LEAP", 6)
     growing = GrowingDepth(Counter())
     archived = dataclasses.replace(views, growing=True, archived=True)
     rare, usual, again = (growing.update(archived) for _ in range(3))

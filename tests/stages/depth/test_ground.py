@@ -5,8 +5,8 @@ import numpy as np
 import pytest
 
 from stages._geometry.transforms import invert
-from stages.depth._ground import ground
-from stages.depth._rig import Rig
+from stages.depth._matching.ground import ground
+from stages.depth._matching.rig import Rig
 
 K = np.array([[200.0, 0, 160], [0, 200, 90], [0, 0, 1]])
 HEIGHT_M, STEP_M, TEXEL_M = 1.5, 3.0, 0.05

@@ -11,7 +11,7 @@ import pytest
 from pipeline.contract import Context, Metric, Views, Warn
 from pipeline.errors import PartNotMade
 from stages.depth import plane_sweep, stereo, transformer
-from stages.depth._growing_depth import AGAIN, select_views
+from stages.depth._growing.growing_depth import AGAIN, select_views
 from tests.support.depth_checkpoints import save
 from tests.support.scenes import Truth
 from tests.support.stereo_scenes import stereo_film, stereo_views

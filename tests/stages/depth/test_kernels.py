@@ -6,16 +6,16 @@ import cv2
 import numpy as np
 import pytest
 
-from stages.depth._consensus import consensus
-from stages.depth._consistency import count_agreement, drop_speckles
-from stages.depth._contrast import gray_with_contrast
-from stages.depth._edges import follow_colors, near_rims
-from stages.depth._planar import smooth_planes
-from stages.depth._refine import SUPPORT, expected_error, refine
-from stages.depth._rig import Rig, choose_neighbors
-from stages.depth._scene_planes import continued, find_planes
-from stages.depth._selection import best_matching, sides_of_edges
-from stages.depth._sweep import JUMP_COST, STEP_COST, WORST, _aggregate, _costs, enlarge
+from stages.depth._matching.consensus import consensus
+from stages.depth._matching.consistency import count_agreement, drop_speckles
+from stages.depth._matching.contrast import gray_with_contrast
+from stages.depth._matching.edges import follow_colors, near_rims
+from stages.depth._matching.planar import smooth_planes
+from stages.depth._matching.refine import SUPPORT, expected_error, refine
+from stages.depth._matching.rig import Rig, choose_neighbors
+from stages.depth._matching.scene_planes import continued, find_planes
+from stages.depth._matching.selection import best_matching, sides_of_edges
+from stages.depth._matching.sweep import JUMP_COST, STEP_COST, WORST, _aggregate, _costs, enlarge
 from tests.support.posed import posed_views
 from tests.support.scenes import Truth, alone
 

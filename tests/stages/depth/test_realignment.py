@@ -7,9 +7,10 @@ import pytest
 from scipy.spatial.transform import Rotation
 
 from pipeline.contract import Context
-from stages.depth import _growing_depth, multiview
-from stages.depth._align import Anchors
-from stages.depth._realignment import realigned
+from stages.depth import multiview
+from stages.depth._alignment.align import Anchors
+from stages.depth._growing import growing_depth
+from stages.depth._growing.realignment import realigned
 from tests.stages.depth.test_depth import compared
 from tests.support.posed import posed_views
 from tests.support.scenes import alone
@@ -70,7 +71,7 @@ def test_a_late_place_corrects_the_maps_of_its_first_cameras(
         model.open(Context(delay_s=lambda: 10.0))
         # The points are the true ones, which would correct the maps at once.
         with monkeypatch.context() as patch:
-            patch.setattr(_growing_depth, "realigned", lambda depth, _: depth)
+            patch.setattr(growing_depth, "realigned", lambda depth, _: depth)
             model.process(replace(views, T_world_camera=T_world_camera))
         return compared(model.process(views).depth, views, truth).abs_rel
 

@@ -15,9 +15,9 @@ from PIL import Image
 
 from pipeline.contract import Context, DepthMaps, Metric, Progress, Views, Warn
 from pipeline.errors import PartNotMade, UsageError
-from stages.depth._align import Anchors
-from stages.depth._fill import extended, filled
-from stages.depth._prompt import prompt_of
+from stages.depth._alignment.align import Anchors
+from stages.depth._prediction.fill import extended, filled
+from stages.depth._prediction.prompt import prompt_of
 from stages.depth.multiview import Config as MultiviewConfig
 from stages.depth.multiview import Model as Multiview
 from stages.depth.transformer import Config, Model
@@ -509,10 +509,10 @@ def test_checkpoints_that_cannot_be_used_are_refused(checkpoints: Path, tmp_path
 def test_a_network_of_which_nothing_is_known_is_refused(
     checkpoints: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from stages.depth import _networks
+    from stages.depth._prediction import networks
 
-    few = {k: v for k, v in _networks.NETWORKS.items() if k != "glpn"}
-    monkeypatch.setattr(_networks, "NETWORKS", few)
+    few = {k: v for k, v in networks.NETWORKS.items() if k != "glpn"}
+    monkeypatch.setattr(networks, "NETWORKS", few)
     with pytest.raises(UsageError, match=r"is a glpn, which is not a supported .* allowed are"):
         opened(checkpoints / "glpn")
 

@@ -9,7 +9,7 @@ from scipy.spatial import cKDTree
 from pipeline.contract import Context, DepthMaps, Points, Views, Warn
 from pipeline.contract.stage import find, options_of, ports
 from pipeline.errors import PartNotMade
-from stages.depth._growing_depth import select_views
+from stages.depth._growing.growing_depth import select_views
 from stages.fuse import tsdf
 from stages.fuse._meshes import GrowingMesh, in_large_pieces
 from tests.support.posed import posed_views

@@ -15,7 +15,7 @@ from scipy.spatial.transform import Rotation
 from pipeline.contract import Context, Event, Metric, Points, Splats, Views
 from pipeline.contract.places import BEGINNING
 from pipeline.storage.snapshots import Snapshots
-from stages.depth._growing_depth import select_views
+from stages.depth._growing.growing_depth import select_views
 from stages.splat import _cells, _frozen, _start, cpu
 from stages.splat._cpu import CpuBackend
 from stages.splat._grown import Grown

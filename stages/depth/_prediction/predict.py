@@ -14,7 +14,7 @@ import numpy.typing as npt
 import torch
 
 from stages._networks.batching import Batches
-from stages.depth._networks import Network
+from stages.depth._prediction.networks import Network
 
 __all__ = ["Predictor"]
 

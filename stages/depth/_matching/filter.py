@@ -7,9 +7,9 @@ import numpy as np
 import numpy.typing as npt
 
 from pipeline.errors import PartNotMade
-from stages.depth._consistency import count_agreement, drop_speckles
-from stages.depth._rig import Rig, choose_neighbors
-from stages.depth._sweep import SURFACE_STEP, enlarge
+from stages.depth._matching.consistency import count_agreement, drop_speckles
+from stages.depth._matching.rig import Rig, choose_neighbors
+from stages.depth._matching.sweep import SURFACE_STEP, enlarge
 
 __all__ = ["agreement", "depth_maps", "neighbors_or_reason", "unmasked"]
 

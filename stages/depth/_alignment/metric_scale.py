@@ -10,7 +10,7 @@ import numpy.typing as npt
 
 from pipeline.contract import Stage, Views
 from pipeline.errors import PartNotMade
-from stages.depth._align import Anchors, anchors_of, one_scale, residual_of
+from stages.depth._alignment.align import Anchors, anchors_of, one_scale, residual_of
 
 __all__ = ["in_units_of", "units_per_m"]
 

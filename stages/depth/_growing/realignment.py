@@ -13,7 +13,7 @@ from __future__ import annotations
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._align import Anchors
+from stages.depth._alignment.align import Anchors
 
 __all__ = ["realigned"]
 

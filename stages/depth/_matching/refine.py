@@ -23,7 +23,7 @@ from stages._kernels.simd import (
     store,
     where,
 )
-from stages.depth._rig import Rig
+from stages.depth._matching.rig import Rig
 
 __all__ = ["SUPPORT", "expected_error", "refine", "trust", "warp"]
 

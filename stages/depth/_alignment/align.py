@@ -18,8 +18,8 @@ import numpy.typing as npt
 
 from pipeline.contract import Views
 from pipeline.errors import PartNotMade
-from stages.depth._robust import Fit, robust_fit
-from stages.depth._temporal_scale import smooth_over_time
+from stages.depth._alignment.robust import Fit, robust_fit
+from stages.depth._alignment.temporal_scale import smooth_over_time
 
 __all__ = [
     "LEAST_POINTS",

@@ -13,10 +13,10 @@ from pipeline.contract import Views
 from pipeline.errors import PartNotMade
 from pipeline.shared_memory import LEAP, GrowingStack
 from stages._geometry.transforms import invert
-from stages.depth._align import anchors_of
-from stages.depth._kept_views import LeftPlaces
-from stages.depth._photometric_depth import Effort, Estimates
-from stages.depth._realignment import realigned
+from stages.depth._alignment.align import anchors_of
+from stages.depth._growing.kept_views import LeftPlaces
+from stages.depth._growing.realignment import realigned
+from stages.depth._matching.photometric_depth import Effort, Estimates
 
 __all__ = ["AGAIN", "QUICK", "QUICK_NEIGHBORS", "GrowingDepth", "select_views"]
 

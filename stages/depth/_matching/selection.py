@@ -15,8 +15,8 @@ import numpy as np
 import numpy.typing as npt
 
 from stages._kernels.simd import LANES, full, kernel, load, store, where
-from stages.depth._refine import warp
-from stages.depth._rig import Rig
+from stages.depth._matching.refine import warp
+from stages.depth._matching.rig import Rig
 
 __all__ = ["best_matching", "sides_of_edges"]
 

@@ -15,7 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from stages._kernels.simd import kernel
-from stages.depth._rig import Rig
+from stages.depth._matching.rig import Rig
 
 __all__ = ["Plane", "continued", "find_planes"]
 

@@ -10,7 +10,7 @@ import numpy as np
 import numpy.typing as npt
 from scipy.linalg import solveh_banded
 
-from stages.depth._robust import Fit
+from stages.depth._alignment.robust import Fit
 
 __all__ = ["smooth_over_time"]
 

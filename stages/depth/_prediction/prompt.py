@@ -6,8 +6,8 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from stages.depth._align import Anchors
-from stages.depth._fill import extended
+from stages.depth._alignment.align import Anchors
+from stages.depth._prediction.fill import extended
 
 __all__ = ["prompt_of"]
 

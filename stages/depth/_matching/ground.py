@@ -12,8 +12,8 @@ import numpy as np
 import numpy.typing as npt
 
 from pipeline.contract import Array
-from stages.depth._consistency import drop_speckles
-from stages.depth._rig import Rig
+from stages.depth._matching.consistency import drop_speckles
+from stages.depth._matching.rig import Rig
 
 __all__ = ["ground"]
 

@@ -17,17 +17,17 @@ import numpy.typing as npt
 from pydantic import Field
 
 from pipeline.contract import Options, Views
-from stages.depth._consensus import consensus
-from stages.depth._contrast import gray_with_contrast
-from stages.depth._edges import follow_colors, near_rims
-from stages.depth._filter import agreement, depth_maps, neighbors_or_reason, unmasked
-from stages.depth._ground import ground
-from stages.depth._planar import smooth_planes
-from stages.depth._refine import SUPPORT, expected_error, refine, trust
-from stages.depth._rig import Rig
-from stages.depth._scene_planes import continued, find_planes
-from stages.depth._selection import best_matching, sides_of_edges
-from stages.depth._sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
+from stages.depth._matching.consensus import consensus
+from stages.depth._matching.contrast import gray_with_contrast
+from stages.depth._matching.edges import follow_colors, near_rims
+from stages.depth._matching.filter import agreement, depth_maps, neighbors_or_reason, unmasked
+from stages.depth._matching.ground import ground
+from stages.depth._matching.planar import smooth_planes
+from stages.depth._matching.refine import SUPPORT, expected_error, refine, trust
+from stages.depth._matching.rig import Rig
+from stages.depth._matching.scene_planes import continued, find_planes
+from stages.depth._matching.selection import best_matching, sides_of_edges
+from stages.depth._matching.sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
 
 __all__ = ["Effort", "Estimates", "PhotometricDepth", "PhotometricOptions"]
 

@@ -1,0 +1,1 @@
+"""Predicted or metric depth in the scale of the poses; start at `align.py`."""

@@ -1,0 +1,1 @@
+"""Disparity of stereo pairs without a network; start at `sgbm.py`."""

@@ -1,0 +1,1 @@
+"""Depth networks, their prompts, and holes that they fill; start at `predict.py`."""
