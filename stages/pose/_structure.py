@@ -66,10 +66,10 @@ from stages.pose._matching.pairs import Pair, choose_pairs, verify
 from stages.pose._matching.parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._matching.patch_alignment import compile_kernels
 from stages.pose._matching.selection import select
-from stages.pose._places.joining import PosedKeyframes, in_one_world, pairs_to_join, triangulated
+from stages.pose._places.joining import PosedKeyframes, joined_model, pairs_to_join
 from stages.pose._places.loops import twins_warning
 from stages.pose._places.open_loops import close_open_loops
-from stages.pose._places.same_place import keep_one_place, show_one_place
+from stages.pose._places.same_place import keep_one_place
 from stages.pose._places.splitting import join_places, reconstruct_places
 from stages.pose._places.weak_joins import weak_join_warning
 
@@ -162,7 +162,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 16
+    version = 17
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -309,21 +309,11 @@ class StructureFromMotion(ColmapStage[C]):
         wanted = pairs_to_join(features, posed.second, overlap=self.config.overlap)
         features, matches = self.front_end.match(some, features, wanted)
         pairs = verify(matches, features, tick=lambda: None)
-        second, seed = posed.second, self.context.seed
-        posed = in_one_world(posed, features, pairs, seed=seed)
-        if posed is None:
+        refines, seed = self._refines_intrinsics(some), self.context.seed
+        model = joined_model(posed, some, features, pairs, refine_intrinsics=refines, seed=seed)
+        if model is None:
             return None
-        refines = self._refines_intrinsics(some)
-        model = adjust(
-            triangulated(posed, features, pairs, seed=seed), some, refine_intrinsics=refines
-        )
-        if not show_one_place(model, some, second):
-            return None
-        # Once the poses fit, more of the matches between the two become points.
-        posed = PosedKeyframes.of(some, [(some, model)])
-        model = adjust(
-            triangulated(posed, features, pairs, seed=seed), some, refine_intrinsics=refines
-        )
+        # With all matches: of some wrong joins, only those that contradict them give a sign.
         verdict = agreement(posed_features(model), pairs)
         if verdict.doubtful and not (one.verdict.doubtful or other.verdict.doubtful):
             return None

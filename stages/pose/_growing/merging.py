@@ -3,9 +3,6 @@
 A few images that are located in both give the similarity, with a scale that is some percent off.
 It is corrected with a model of only the keyframes where both meet, which takes no more time for
 large places than for small ones.
-
-Where walls look the same, the matches between two places suggest several similarities, and most
-may suggest a wrong one. So the images decide, and the matches that contradict them are dropped.
 """
 
 from __future__ import annotations
@@ -13,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from copy import copy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import numpy as np
 
@@ -21,12 +18,11 @@ from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._growing.place_model import PlaceModel
-from stages.pose._mapping.agreement import EXPLAINED_PX, point_distances_px, posed_features
 from stages.pose._mapping.mapper import MIN_ANGLE_DEG, Mapper
 from stages.pose._mapping.model_arrays import ModelArrays, poses_of
 from stages.pose._matching.pairs import Pair
-from stages.pose._places.joining import DEVIATION, LEAST_POINTS
-from stages.pose._places.same_place import FOUND, show_one_place
+from stages.pose._places.confirmation import confirmed_join
+from stages.pose._places.joining import DEVIATION, LEAST_POINTS, moved_poses
 from stages.pose._places.weak_joins import is_weak
 
 pycolmap = later("pycolmap")
@@ -39,12 +35,6 @@ TRIED, LEAST_COMMON = 10, 2
 MEETING, BESIDE = 6, 3
 """Number of keyframes of each place that match the other best, and of those on either side of them,
 that are adjusted together."""
-SIMILARITIES = 2
-"""Number of similarities that are tried, the second from the matches that the first leaves over."""
-CONTESTED, FOUND_IF_CONTESTED = 0.2, 0.55
-"""Share of the matches between two places that may contradict their join, and share of the
-surroundings that the images must confirm if more do. Measured on walks with outages: wrong joins
-were contradicted by at least 0.22, and confirmed up to 0.49; right ones from 0.59."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -89,39 +79,26 @@ def merged(
         adjusted: Returns an exact model of some keyframes and their rough poses, world to camera.
     """
     first, second = sorted((larger, smaller), key=lambda one: one.rows[0])
-    in_second, suggesting = np.isin(np.arange(len(keyframes.index)), second.rows), pairs
-    for _ in range(SIMILARITIES):
-        moved = PlaceModel(copy(second.model), 0)
+    in_second = np.isin(np.arange(len(keyframes.index)), second.rows)
+
+    def link_of(suggesting: list[Pair]) -> pycolmap.Reconstruction | None:
         for extended, other in ((smaller, larger), (larger, smaller)):
             if (found := _roughly_aligned(extended, other, suggesting, mapper_of)) is not None:
-                moved.model.transform(found if extended is second else found.inverse())
-                break
-        else:
-            return None
-        rows, poses = _poses_of_both(first, moved)
-        near = np.isin(rows, _meeting(first, second, suggesting))
-        link = adjusted(rows[near], poses[near])
-        verdicts = _verdicts(link, pairs, in_second)
-        known = np.concatenate([one[one != 0] for one in verdicts])
-        contested = np.sum(known < 0) > CONTESTED * len(known)
-        least = FOUND_IF_CONTESTED if contested else FOUND
-        if show_one_place(link, keyframes, in_second, least):
-            break
-        if not contested:
-            return None
-        suggesting = _selected(pairs, [one <= 0 for one in verdicts])
-    else:
+                to_first = found if extended is second else found.inverse()
+                rows, poses = _poses_of_both(first, second, to_first)
+                near = np.isin(rows, _meeting(first, second, suggesting))
+                return adjusted(rows[near], poses[near])
         return None
+
+    join = confirmed_join(link_of, keyframes, pairs, in_second)
     # A single wrong match can tilt a weak join.
-    if contested and _is_weak(link, in_second):
+    if join is None or (join.contested and _is_weak(join.link, in_second)):
         return None
-    to_link, to_first = common_world(moved.model, link), common_world(link, first.model)
+    to_link, to_first = common_world(second.model, join.link), common_world(join.link, first.model)
     if to_link is None or to_first is None:
         return None
-    moved.model.transform(to_first * to_link)
-    rows, poses = _poses_of_both(first, moved)
-    kept = _selected(pairs, [one >= 0 for one in verdicts]) if contested else pairs
-    return Merged(rows=rows, T_camera_world=poses, pairs=kept)
+    rows, poses = _poses_of_both(first, second, to_first * to_link)
+    return Merged(rows=rows, T_camera_world=poses, pairs=join.pairs)
 
 
 def common_world(
@@ -195,21 +172,6 @@ def _meeting(one: PlaceModel, other: PlaceModel, pairs: list[Pair]) -> Array:
     return np.concatenate(rows)
 
 
-def _verdicts(link: pycolmap.Reconstruction, pairs: list[Pair], in_second: Array) -> list[Array]:
-    """Return what a model of two places says about the matches of each pair, int8 [M].
-
-    1 if it explains a match between both, -1 if it contradicts one, and 0 for all others.
-    """
-    posed = posed_features(link)
-    view = {row: v for v, row in enumerate(posed.keyframe.tolist())}
-    verdicts = [np.zeros(len(pair.inliers), np.int8) for pair in pairs]
-    for pair, verdict in zip(pairs, verdicts, strict=True):
-        if pair.i in view and pair.j in view and in_second[pair.i] != in_second[pair.j]:
-            off_px = point_distances_px(posed, view[pair.i], view[pair.j], pair.inliers)
-            verdict[off_px <= EXPLAINED_PX], verdict[off_px > EXPLAINED_PX] = 1, -1
-    return verdicts
-
-
 def _is_weak(link: pycolmap.Reconstruction, in_second: Array) -> bool:
     arrays = ModelArrays.of(link)
     point, view, _, _ = arrays.observations()
@@ -218,14 +180,11 @@ def _is_weak(link: pycolmap.Reconstruction, in_second: Array) -> bool:
     return is_weak(arrays.points, point, view, centers, np.stack([~second, second]))
 
 
-def _selected(pairs: list[Pair], matches: list[Array]) -> list[Pair]:
-    """Return the pairs with some of their matches, bool [M] for each."""
-    some = zip(pairs, matches, strict=True)
-    return [replace(pair, inliers=pair.inliers[kept]) for pair, kept in some if kept.any()]
-
-
-def _poses_of_both(one: PlaceModel, other: PlaceModel) -> tuple[Array, Array]:
-    """Return the keyframes of two places in order, and their poses."""
+def _poses_of_both(
+    one: PlaceModel, other: PlaceModel, to_one: pycolmap.Sim3d
+) -> tuple[Array, Array]:
+    """Return the keyframes of two places in order, and their poses in the world of the first."""
     rows = np.concatenate([one.rows, other.rows])
     order = np.argsort(rows)
-    return rows[order], np.concatenate([one.T_camera_world, other.T_camera_world])[order]
+    poses = np.concatenate([one.T_camera_world, moved_poses(other.T_camera_world, to_one)])
+    return rows[order], poses[order]

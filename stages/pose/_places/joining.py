@@ -14,10 +14,12 @@ import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
+from stages.pose._mapping.adjustment import adjust
 from stages.pose._mapping.mapper import fill_database, triangulate
 from stages.pose._matching.features import Features, match
 from stages.pose._matching.front_end import strongest
 from stages.pose._matching.pairs import Pair
+from stages.pose._places.confirmation import confirmed_join
 
 pycolmap = later("pycolmap")
 
@@ -25,9 +27,9 @@ __all__ = [
     "DEVIATION",
     "LEAST_POINTS",
     "PosedKeyframes",
-    "in_one_world",
+    "joined_model",
+    "moved_poses",
     "pairs_to_join",
-    "triangulated",
 ]
 
 PARTNERS = 5
@@ -40,6 +42,9 @@ LEAST_POINTS = 12
 the images are compared afterwards."""
 DEVIATION = 0.05
 """Largest distance between matching points, as a share of the median depth."""
+TOLERATED = 0.5
+"""Share of the matches between both models that may contradict a join. With so many features,
+similar walls have many: measured on walks with outages, up to 0.37 contradict right joins."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -108,27 +113,61 @@ def pairs_to_join(
     return sorted(chosen)
 
 
-def in_one_world(
-    posed: PosedKeyframes, features: list[Features], pairs: list[Pair], *, seed: int
-) -> PosedKeyframes | None:
-    """Return the poses of two models in the world of the first; None if too few points agree.
+def joined_model(
+    posed: PosedKeyframes,
+    keyframes: Keyframes,
+    features: list[Features],
+    pairs: list[Pair],
+    *,
+    refine_intrinsics: bool,
+    seed: int,
+) -> pycolmap.Reconstruction | None:
+    """Return one adjusted model of two; None unless they show one place.
 
     Args:
         posed: The two models.
+        keyframes: Those that either holds.
         features: Features of each keyframe.
         pairs: Verified matches within and between the models.
+        refine_intrinsics: Whether focal length and distortion may change.
         seed: Seed of the random choices.
     """
+
+    def adjusted(both: PosedKeyframes, some: list[Pair]) -> pycolmap.Reconstruction:
+        model = _triangulated(both, features, some, seed=seed)
+        return adjust(model, keyframes, refine_intrinsics=refine_intrinsics)
+
+    def link_of(suggesting: list[Pair]) -> pycolmap.Reconstruction | None:
+        both = _in_one_world(posed, features, suggesting, seed=seed)
+        return None if both is None else adjusted(both, suggesting)
+
+    join = confirmed_join(link_of, keyframes, pairs, posed.second, tolerated=TOLERATED)
+    if join is None:
+        return None
+    # Once the poses fit, more of the matches between the two become points.
+    return adjusted(PosedKeyframes.of(keyframes, [(keyframes, join.link)]), pairs)
+
+
+def moved_poses(T_camera_world: Array, to_other: pycolmap.Sim3d) -> Array:
+    """Return poses, float64 [V, 4, 4], for the world that a similarity leads to."""
+    poses = T_camera_world.copy()
+    for pose in poses:
+        pose[:3] = to_other.transform_camera_world(pycolmap.Rigid3d(pose[:3])).matrix()
+    return poses
+
+
+def _in_one_world(
+    posed: PosedKeyframes, features: list[Features], pairs: list[Pair], *, seed: int
+) -> PosedKeyframes | None:
+    """Return the poses of two models in the world of the first; None if too few points agree."""
     within = [pair for pair in pairs if posed.second[pair.i] == posed.second[pair.j]]
-    apart = triangulated(posed, features, within, seed=seed)
+    apart = _triangulated(posed, features, within, seed=seed)
     target, source, depth = _common_points(apart, posed, pairs)
     found = _similarity(source, target, depth, seed=seed)
     if found is None:
         return None
     poses = posed.T_camera_world.copy()
-    for k in np.flatnonzero(posed.second):
-        moved = found.transform_camera_world(pycolmap.Rigid3d(poses[k, :3]))
-        poses[k, :3] = moved.matrix()
+    poses[posed.second] = moved_poses(poses[posed.second], found)
     return replace(posed, second=np.zeros_like(posed.second), T_camera_world=poses)
 
 
@@ -150,7 +189,7 @@ def _similarity(source: Array, target: Array, depth: Array, *, seed: int) -> Any
     return None if found is None or found["num_inliers"] < LEAST_POINTS else found["tgt_from_src"]
 
 
-def triangulated(
+def _triangulated(
     posed: PosedKeyframes, features: list[Features], pairs: list[Pair], *, seed: int
 ) -> pycolmap.Reconstruction:
     """Return a model with the points that the given poses and matches determine."""

@@ -23,10 +23,10 @@ pycolmap = later("pycolmap")
 __all__ = [
     "FOUND",
     "FOUND_IN_ONE",
+    "confirmed_share",
     "is_confirmed",
     "keep_one_place",
     "places_of",
-    "show_one_place",
     "shows_another_place",
 ]
 
@@ -54,19 +54,18 @@ def keep_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes) -> pyco
     return model
 
 
-def show_one_place(
-    model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array, least: float = FOUND
-) -> bool:
-    """Return whether the images confirm that two groups of keyframes show the same place.
+def confirmed_share(model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array) -> float:
+    """Return the share of their surroundings that the images of two groups have in common.
+
+    It is 0 if the model predicts too little to tell.
 
     Args:
         model: Model of all keyframes: image id i + 1 is keyframe i.
         keyframes: Keyframes of both groups.
         second: Whether a keyframe belongs to the second group, bool [K].
-        least: Share of the surroundings that must be found.
     """
     posed = PosedImages.of(model, keyframes)
-    return is_confirmed(posed, second[posed.keyframe], least)
+    return _confirmed_share(posed, second[posed.keyframe])
 
 
 def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:
@@ -77,10 +76,9 @@ def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, ro
     return _contradicts(found, FOUND_IN_ONE)
 
 
-def is_confirmed(posed: PosedImages, second: Array, least: float = FOUND) -> bool:
+def is_confirmed(posed: PosedImages, second: Array, least: float) -> bool:
     """Return whether the images confirm that some views, bool [V], show the place of the others."""
-    found = _found(posed, ~second, second)
-    return found.predicted >= LEAST_CELLS and found.share >= least
+    return _confirmed_share(posed, second) >= least
 
 
 def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Array]:
@@ -116,6 +114,11 @@ def _unbroken(common: Array, shot: Array) -> Array:
     own = np.diag(common)
     linked = np.diag(common, 1) >= LINKED * np.minimum(own[:-1], own[1:])
     return np.concatenate([[0], np.cumsum(~linked | (np.diff(shot) != 0))])
+
+
+def _confirmed_share(posed: PosedImages, second: Array) -> float:
+    found = _found(posed, ~second, second)
+    return found.share if found.predicted >= LEAST_CELLS else 0.0
 
 
 def _contradicts(found: Surroundings, least: float = FOUND) -> bool:

@@ -17,10 +17,13 @@ from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._growing.merging import common_world
 from stages.pose._growing.place_model import PlaceModel
 from stages.pose._mapping.agreement import agreement, posed_features
-from stages.pose._mapping.cameras import given_camera
+from stages.pose._mapping.cameras import cameras_for, given_camera
 from stages.pose._mapping.colmap_stage import silence_colmap
 from stages.pose._mapping.model_arrays import poses_of
+from stages.pose._matching.front_end import SiftFrontEnd
+from stages.pose._matching.pairs import verify
 from stages.pose._matching.patch_alignment import smoothed
+from stages.pose._places.joining import PosedKeyframes, joined_model, moved_poses, pairs_to_join
 from stages.pose._places.posed_images import PosedImages, Surroundings
 from stages.pose._places.same_place import is_confirmed
 from tests.stages.pose.test_loops import synthetic
@@ -33,6 +36,7 @@ from tests.support.scenes.staged import Staged
 FIRST_ROOM = [0, 8, 19, 28, 37, 43, 49, 55, 64, 70, 79, 88, 97]
 BEFORE_A_FAR_WALL = [*FIRST_ROOM, 106, 115], [194, 203, 212, 221, 230, 239]
 AT_A_DOOR, BEHIND = [64, 88, 194, 212], np.array([False, False, True, True])
+OTHER_WORLD = pycolmap.Sim3d(2, pycolmap.Rotation3d(np.array([0.3, -0.2, 0.1])), np.arange(1, 4))
 
 
 @pytest.fixture(scope="module")
@@ -100,10 +104,32 @@ def test_the_images_decide_between_two_walls(film: Staged, after: list[list[int]
 
 
 @pytest.mark.slow
-def test_a_room_is_joined_although_the_wall_hid_most_of_it(film: Staged) -> None:
-    """It was only seen through the door, and most matches are with the wrong wall."""
-    (error_m,) = walked(film, BEFORE_A_FAR_WALL[0], [*range(203, 285, 9), 296])[1]
-    assert error_m < 0.03
+@pytest.mark.parametrize(("start", "places"), [(194, 1), (203, 2)])
+def test_a_join_that_most_matches_contradict_needs_clear_images(
+    film: Staged, start: int, places: int
+) -> None:
+    """They confirm 86 and 65 % of the room behind the door; a wrong wall can reach 70 %."""
+    errors_m = walked(film, BEFORE_A_FAR_WALL[0], [*range(start, 285, 9), 296])[1]
+    assert len(errors_m) == places
+    assert max(errors_m) < 0.03
+
+
+@pytest.mark.slow
+def test_finished_places_are_joined_by_a_second_similarity(film: Staged) -> None:
+    """The first one, which more points agree on, takes a wall for the one beside it."""
+    shots = [*range(726, 816, 10)], [*range(846, 916, 10)]
+    true, shown = film.T_world_camera[np.concatenate(shots)], keyframes_at(film, *shots)
+    shown = replace(shown, intrinsics=np.tile(film.camera(0).K, (len(true), 1, 1)))
+    second, poses = shown.shot == 1, invert(true)
+    poses[second] = moved_poses(poses[second], OTHER_WORLD)
+    posed = PosedKeyframes(second=second, T_camera_world=poses, cameras=cameras_for(shown))
+    front_end = SiftFrontEnd()
+    features = front_end.describe(shown, 2000, lambda _: None)
+    _, matches = front_end.match(shown, features, pairs_to_join(features, second, overlap=3))
+    pairs = verify(matches, features, tick=lambda: None)
+    model = joined_model(posed, shown, features, pairs, refine_intrinsics=False, seed=0)
+    assert model is not None
+    assert trajectory_error(invert(posed_features(model).T_camera_world), true).largest_m < 0.03
 
 
 @pytest.mark.slow
@@ -167,9 +193,8 @@ def test_joined_shots_share_a_lens_if_their_estimates_agree(
 
 def test_a_common_world_ignores_errors_of_depth_and_images_without_points() -> None:
     one = synthetic()
-    true = pycolmap.Sim3d(2.5, pycolmap.Rotation3d(np.array([0.3, -0.2, 0.1])), np.array([1, 2, 3]))
     other = copy(one)
-    other.transform(true)
+    other.transform(OTHER_WORLD)
     last = other.image(max(other.reg_image_ids()))
     for keypoint in last.get_observation_point2D_idxs():
         other.delete_observation(last.image_id, keypoint)
@@ -178,7 +203,7 @@ def test_a_common_world_ignores_errors_of_depth_and_images_without_points() -> N
         other.point3D(point_id).xyz += 0.1
     found = common_world(one, other)
     assert found is not None
-    assert np.abs(found.matrix() - true.matrix()).max() < 1e-6
+    assert np.abs(found.matrix() - OTHER_WORLD.matrix()).max() < 1e-6
     for point_id in other.point3D_ids():
         other.delete_point3D(point_id)
     assert common_world(one, other) is None
