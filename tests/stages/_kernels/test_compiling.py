@@ -285,7 +285,7 @@ print(len(aligning._align.stats.cache_hits), hashlib.sha256(np.column_stack(foun
 
 @pytest.mark.slow
 def test_the_first_run_computes_the_same_as_those_from_the_cache(package: Package) -> None:
-    source = ROOT / "stages" / "pose" / "_patch_alignment.py"
+    source = ROOT / "stages" / "pose" / "_matching" / "patch_alignment.py"
     (package.path / "aligning.py").write_text(source.read_text())
     words, environment = [sys.executable, "-c", ALIGNED], {**os.environ, "PYTHONPATH": str(ROOT)}
     first, second = (
