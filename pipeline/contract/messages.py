@@ -478,7 +478,8 @@ class Views(StereoPair):
     incremental: bool = False
     """Whether the poses continue those of the message before: world coordinates agree while the
     first view is the same, and stages may keep what they computed for a view as long as its pose
-    holds. If false, everything is computed again, in full quality."""
+    holds. Views at the end that a state no longer has were wrong, and are to be taken back. If
+    false, everything is computed again, in full quality."""
     archived: bool = False
     """Whether later states of the growing place may lack these views: this one is their result."""
     dropped_before: int = 0

@@ -139,6 +139,9 @@ class Grid:
         there = {i: row for row, i in enumerate(views.index.tolist()) if i in self._integrated}
         if self._integrated and not keeps_beginning(self._integrated, there, views.dropped_before):
             return False
+        # Older views that are missing were only thinned out, and their surface stays.
+        if withdrawn := [i for i in self._integrated if i > views.index[-1]]:
+            self._take_back(withdrawn, views, depth, farthest)
         self._integrated = {i: self._integrated[i] for i in there}
         voxels = {
             i: one.moved(views, depth, there[i]) / self.volume.voxel

@@ -106,7 +106,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 39
+    version = 40
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:
@@ -208,6 +208,18 @@ class Odometry(StructureFromMotion[C]):
             last = max(last, EARLIEST // 2) if self.config.growth >= EXACT else 0
         return not np.array_equal(index, before) and bool(len(index) >= self.config.growth * last)
 
+    def _shortened(self) -> pycolmap.Reconstruction | None:
+        """Return the place that was passed on last, if its newest keyframes have been taken out.
+
+        Later stages must learn of that before they get these as another place.
+        """
+        for model in self._models.all:
+            index, before = self._models.index[np.sort(model.reg_image_ids()) - 1], self._passed_on
+            ends_earlier = np.isin(index, before).any() and index[-1] < before[-1]
+            if ends_earlier and before[-1] in self._models.index:
+                return model
+        return None
+
     def _to_archive(self, keyframes: Keyframes) -> pycolmap.Reconstruction | None:
         """Return a model that must be passed on now, since its keyframes may be dropped."""
         if keyframes.full:
@@ -297,7 +309,7 @@ class Odometry(StructureFromMotion[C]):
         exact = self.config.growth < EXACT
         model = None if exact else self._to_archive(keyframes)
         archived = model is not None
-        if model is None:
+        if model is None and (model := self._shortened()) is None:
             model = self._models.here
             if model is None or not self._grown(model):
                 return None

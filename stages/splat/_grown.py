@@ -114,8 +114,9 @@ class Grown:
         moved = (before != after).any(axis=(1, 2)) | (scale != 1)
         for k in np.flatnonzero(moved):
             _move(parts, np.flatnonzero(owner == k), before[k], after[k], scale)
-        if not keeps_beginning(self.index.tolist(), views.index.tolist(), views.dropped_before):
-            # What only the dropped views saw would take the room of what is new.
+        whole = keeps_beginning(self.index.tolist(), views.index.tolist(), views.dropped_before)
+        if not whole or (views.growing and views.index[-1] < self.index[-1]):
+            # What only dropped views saw would take room; what only withdrawn ones saw is wrong.
             every = np.arange(len(views.index))
             seen = within_sight(parts["means"], views, every, scale * self.reach)
             parts = {name: part[seen] for name, part in parts.items()}

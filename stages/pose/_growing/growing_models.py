@@ -53,6 +53,7 @@ from stages.pose._matching.front_end import FrontEnd, SiftFrontEnd
 from stages.pose._matching.pairs import Pair, match_new, pack_matches, renumbered, unpack_matches
 from stages.pose._matching.parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._matching.selection import select
+from stages.pose._places.confirmation import without_refuted_join
 from stages.pose._places.loops import (
     drifted_loop,
     early_end,
@@ -77,6 +78,8 @@ AFTER_GAP = 30
 """`majority` of points that must locate the first keyframe of a shot in a place. With fewer, the
 shot begins a place that may be joined later. Measured on a walk with outages: with 32 points
 against 13, a wall was taken for the one beside it."""
+EXAMINED = range(4, 25, 4)
+"""Numbers of keyframes of a shot at which its join with earlier ones is examined again."""
 WATCHED = 16
 """Number of keyframes that must show that the camera moves, and not something large before it."""
 TURNED_BACK = 2
@@ -204,7 +207,7 @@ class GrowingModels(PlaceMapper):
         self._correct_features(keyframes)
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
-            if known and len(self._places) > 1:
+            if known and not self._split(keyframes, row) and len(self._places) > 1:
                 self._join(keyframes, row)
         if not keyframes.growing:
             for place in self._places:
@@ -567,6 +570,25 @@ class GrowingModels(PlaceMapper):
                 break
             if not self._register_earlier(place, keyframes, earlier, row):
                 break
+
+    def _split(self, keyframes: Keyframes, row: int) -> bool:
+        """Make the newest shot a place of its own if it was joined wrongly; return True if so."""
+        place, rows = self._places[-1], np.arange(len(self.index))
+        shot = keyframes.shot == keyframes.shot[row]
+        if np.count_nonzero(shot[: row + 1]) not in EXAMINED or shot[place.rows].all():
+            return False
+        if (pairs := without_refuted_join(place.model, keyframes, self.pairs, shot)) is None:
+            return False
+        self.pairs, self._tried_join_at = pairs, row
+        self._places.pop()
+        for some in (~shot, shot):
+            part = self._moved(keyframes, place, np.where(some, rows, -1).tolist())
+            if part is not None and (some is not shot or has_enough_points(part.model)):
+                part.converged_at = 0
+                self._refine_observations(part, keyframes)
+                self._refine(part, keyframes, row, background=len(part.rows) > SMALL)
+                self._places.append(part)
+        return True
 
     def _join(self, keyframes: Keyframes, row: int) -> None:
         """Join the place where the camera is with another one that matches, if they are one."""

@@ -15,12 +15,15 @@ from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._mapping.agreement import EXPLAINED_PX, point_distances_px, posed_features
 from stages.pose._matching.pairs import Pair
-from stages.pose._places.same_place import FOUND, confirmed_share
+from stages.pose._places.same_place import confirmed_share, is_refuted
 
 pycolmap = later("pycolmap")
 
-__all__ = ["ConfirmedJoin", "confirmed_join"]
+__all__ = ["ConfirmedJoin", "confirmed_join", "without_refuted_join"]
 
+FOUND_IN_JOIN = 0.5
+"""Share of the surroundings that the images must confirm, also after the join. Measured on walks
+with outages: at least 0.55 for right joins, and less than 0.5 for most wrong ones."""
 CONTESTED = 0.2
 """Share of the matches between two places that may contradict their join. Measured on walks with
 outages: most wrong joins are contradicted by more."""
@@ -59,7 +62,7 @@ def confirmed_join(
     """
     suggesting = pairs
     # The second similarity comes from the matches that the first leaves over.
-    for least in (FOUND, CLEARLY_FOUND):
+    for least in (FOUND_IN_JOIN, CLEARLY_FOUND):
         link = link_of(suggesting)
         if link is None:
             return None
@@ -73,6 +76,19 @@ def confirmed_join(
             return None
         suggesting = _selected(pairs, [one <= 0 for one in verdicts])
     return None
+
+
+def without_refuted_join(
+    model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], second: Array
+) -> list[Pair] | None:
+    """Return the matches without those that support a join, if the images contradict it; else None.
+
+    The first images after a cut may show little more than a wall that has a twin. Later ones show
+    what is beside it. The arguments are those of `confirmed_join`, with the model of both places.
+    """
+    if not is_refuted(model, keyframes, second, FOUND_IN_JOIN):
+        return None
+    return _selected(pairs, [one <= 0 for one in _verdicts(model, pairs, second)])
 
 
 def _verdicts(link: pycolmap.Reconstruction, pairs: list[Pair], second: Array) -> list[Array]:

@@ -44,6 +44,9 @@ LEAST_DEVIATION = 1.0
 NEIGHBORS, IN_FRONT = 5, 0.9
 """A point is occluded in a view if the median depth of so many observations nearest to its pixel is
 below this share of its own."""
+PLANE_POINTS, LEAST_COSINE = 16, 0.25
+"""Number of points that give the normal of a surface, and smallest cosine that it is assumed to
+have with a ray. Patches on a floor are otherwise not found from a step farther away."""
 MOST_OCCLUDED = 0.5
 """Share of the surroundings that occlusion can excuse. A wrong model may put nearly all of them
 behind a wall, and the few that are left say little."""
@@ -256,15 +259,29 @@ class PosedImages:
         return correlation.max(axis=1) > ALIKE
 
     def _warps(self, by: Array, view: Array, points: Array) -> Array:
-        """Return maps [N, 2, 2] from pixels in one view to another, of surfaces that face it."""
+        """Return maps [N, 2, 2] from pixels in one view to another, of the surface at points."""
         pixel = (self._in_cameras(by, points)[:, 2] / self.focal_px[by])[:, None]
+        rays, normals = points - self._centers(by), self._normals(points)
+        rays /= np.linalg.norm(rays, axis=1, keepdims=True)
+        cosine = np.sum(rays * normals, axis=1, keepdims=True)
+        slope = normals / np.copysign(np.maximum(np.abs(cosine), LEAST_COSINE), cosine)
 
         def seen(offset: Array | float) -> Array:
             x = self._in_cameras(view, points + offset)
             return self.focal_px[view, None] * x[:, :2] / x[:, 2:]
 
-        steps = [seen(pixel * self.T_camera_world[by, axis, :3]) - seen(0.0) for axis in (0, 1)]
-        return np.stack(steps, axis=2)
+        def on_surface(offset: Array) -> Array:
+            return offset - rays * np.sum(offset * slope, axis=1, keepdims=True)
+
+        steps = [on_surface(pixel * self.T_camera_world[by, axis, :3]) for axis in (0, 1)]
+        return np.stack([seen(step) - seen(0.0) for step in steps], axis=2)
+
+    def _normals(self, points: Array) -> Array:
+        """Return the normals [N, 3] of planes through the sparse points around some [N, 3]."""
+        ranks = np.arange(min(PLANE_POINTS, len(self.points))) + 1
+        around = self.points[spatial.cKDTree(self.points).query(points, ranks)[1]]
+        around -= around.mean(axis=1, keepdims=True)
+        return np.linalg.eigh(around.transpose(0, 2, 1) @ around)[1][:, :, 0]
 
 
 def _outer_half(cells: int) -> int:

@@ -25,6 +25,7 @@ __all__ = [
     "FOUND_IN_ONE",
     "confirmed_share",
     "is_confirmed",
+    "is_refuted",
     "keep_one_place",
     "places_of",
     "shows_another_place",
@@ -42,6 +43,8 @@ FOUND_IN_ONE = 0.4
 """The same for a single image after a cut or a loss. Measured: 0.5 to 1 in real and rendered videos
 of one place, less than `FOUND` in 2 of 16 photos taken far apart; 0 to 0.35 in rooms that hold the
 same thing. A refusal costs little: the next image is tried, and places are joined later."""
+AROUND = 8
+"""Number of views on either side of one that are taken to be free of drift relative to it."""
 LEAST_CELLS = 8
 """Minimum size of the predicted surroundings, in cells, to tell two places apart."""
 
@@ -66,6 +69,21 @@ def confirmed_share(model: pycolmap.Reconstruction, keyframes: Keyframes, second
     """
     posed = PosedImages.of(model, keyframes)
     return _confirmed_share(posed, second[posed.keyframe])
+
+
+def is_refuted(
+    model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array, least: float
+) -> bool:
+    """Return whether the images contradict the poses of some keyframes, bool [K], among the others.
+
+    They are compared with the views around those that share points with them; other views may
+    differ by drift. `least` is the share of the surroundings that must be found.
+    """
+    posed = PosedImages.of(model, keyframes)
+    second = second[posed.keyframe]
+    linked = np.flatnonzero(posed.common_points()[second].any(axis=0) & ~second)
+    near = (np.abs(np.arange(len(second))[:, None] - linked) <= AROUND).any(axis=1) & ~second
+    return bool(near.any()) and _contradicts(_found(posed, near, second), least)
 
 
 def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, row: int) -> bool:

@@ -296,6 +296,28 @@ def test_the_surface_of_dropped_keyframes_goes_with_them(
     assert found[0] == found[1]
 
 
+def test_the_surface_of_views_that_leave_the_end_of_a_place_is_taken_back(
+    views: Views, depth: np.ndarray
+) -> None:
+    """They were joined wrongly. That of views which are thinned out stays."""
+
+    def surface(*states: list[int]) -> np.ndarray:
+        stage = tsdf.Model(tsdf.Config(max_depth=100, voxel=0.05))
+        stage.open(Context(threads=2))
+        growing = dataclasses.replace(views, growing=True, incremental=True)
+        made = [
+            stage.process(views=select_views(growing, rows), depth=DepthMaps(depth=depth[rows]))
+            for rows in states
+        ]
+        stage.close()
+        return made[-1].xyz
+
+    first, every = [*range(4)], [*range(10)]
+    assert cloud_score(surface(first, every), surface(first), 0.01).f < 0.97
+    assert cloud_score(surface(first, every, first), surface(first), 0.01).f > 0.99
+    assert len(surface(every, [0, 1, 9])) == len(surface(every))
+
+
 def test_small_corrections_wait_while_the_place_is_late(views: Views, depth: np.ndarray) -> None:
     delays_s = [0.0]
     stage = tsdf.Model(tsdf.Config(max_depth=100))

@@ -9,7 +9,7 @@ import numpy as np
 import pycolmap
 import pytest
 
-from pipeline.contract import Keyframes, Warn
+from pipeline.contract import Context, Keyframes, Views, Warn
 from stages._geometry.transforms import invert, unproject
 from stages.pose import odometry
 from stages.pose._calibration.lenses import Lenses
@@ -23,6 +23,8 @@ from stages.pose._mapping.model_arrays import poses_of
 from stages.pose._matching.front_end import SiftFrontEnd
 from stages.pose._matching.pairs import verify
 from stages.pose._matching.patch_alignment import smoothed
+from stages.pose._matching.selection import select
+from stages.pose._places import confirmation
 from stages.pose._places.joining import PosedKeyframes, joined_model, moved_poses, pairs_to_join
 from stages.pose._places.posed_images import PosedImages, Surroundings
 from stages.pose._places.same_place import is_confirmed
@@ -30,6 +32,7 @@ from tests.stages.pose.test_loops import synthetic
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import corridor
+from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
 from tests.support.scenes.shading import shade
 from tests.support.scenes.staged import Staged
 
@@ -130,6 +133,41 @@ def test_finished_places_are_joined_by_a_second_similarity(film: Staged) -> None
     model = joined_model(posed, shown, features, pairs, refine_intrinsics=False, seed=0)
     assert model is not None
     assert trajectory_error(invert(posed_features(model).T_camera_world), true).largest_m < 0.03
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("room", "before", "after"),
+    [(136, range(153, 226, 9), range(291, 391, 9)), (116, range(506, 606, 9), range(710, 819, 9))],
+)
+def test_later_images_undo_a_join_at_the_wrong_wall(
+    film: Staged, room: int, before: range, after: range
+) -> None:
+    """The first one after the outage shows little else, and is located 2 m off."""
+    other = replace(film, scene=rooms_in_a_row(range(room, room + 4)))
+    models, errors_m = walked(other, [*before], [*after])
+    assert max(errors_m) < 0.03
+    assert sum(model.num_reg_images() for model in models.all) >= len(before) + len(after) - 1
+
+
+@pytest.mark.slow
+def test_a_place_is_passed_on_without_a_shot_that_has_left_it(
+    film: Staged, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise its files would keep the wrong poses and their surface."""
+    shown = keyframes_at(film, FIRST_ROOM[:9], [*range(70, 130, 9)])
+    stage = odometry.Model(odometry.Config(growth=1))
+    stage.open(Context())
+
+    def state(count: int) -> list[int]:
+        views = stage.process(replace(select(shown, shown.index < count), growing=True))
+        assert isinstance(views, Views)
+        return views.index.tolist()
+
+    assert state(12) == [*range(12)]
+    monkeypatch.setattr(confirmation, "FOUND_IN_JOIN", 1.1)
+    assert state(14) == [*range(9)]
+    assert state(15) == [*range(9, 15)]
 
 
 @pytest.mark.slow
@@ -246,7 +284,7 @@ def test_what_a_wall_hides_is_not_missed(film: Staged) -> None:
 @pytest.mark.parametrize("nearer_m", [-2.0, -0.7, 0.7, 2.0, 4.6])
 def test_occlusion_does_not_excuse_a_wrong_join(film: Staged, nearer_m: float) -> None:
     """At 4.6 m, two walls that look the same coincide."""
-    assert not is_confirmed(posed_at(film, nearer_m), BEHIND, 0.4)
+    assert not is_confirmed(posed_at(film, nearer_m), BEHIND, confirmation.FOUND_IN_JOIN)
 
 
 def test_a_few_visible_cells_do_not_stand_for_all() -> None:

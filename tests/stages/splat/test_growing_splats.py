@@ -117,6 +117,8 @@ def test_splats_that_only_dropped_keyframes_saw_go_with_them() -> None:
     assert there.means[:, 1].min() > -20
     thinned = select_views(before, [0, BEGINNING, BEGINNING + 1])
     assert len(carried(both, before, thinned).means) == len(both.means)
+    withdrawn = carried(both, before, select_views(before, range(BEGINNING)))
+    assert withdrawn.means[:, 1].max() < -20
     short = select_views(before, range(BEGINNING - 2, BEGINNING + 2))
     assert len(carried(both, short, after).means) == len(both.means)
     dropped = replace(after, dropped_before=int(after.index[0]))
