@@ -39,6 +39,7 @@ delete `live.jsonl` there.
 from __future__ import annotations
 
 import argparse
+import shutil
 import subprocess
 import sys
 import time
@@ -224,9 +225,13 @@ def file_cloud(film: Filmed, folder: Path, seconds: float) -> Array:
     """Return the cloud [N, 3] of `reel3d run` on the start of a film, which is run once."""
     out = folder / "files" / f"{film.name}-{seconds:g}"
     if not (out / "manifest.json").exists():
+        # The command refuses the folder of a run that was interrupted.
+        shutil.rmtree(out, ignore_errors=True)
         command = [sys.executable, "-m", "pipeline.cli", "run", str(film.path), "--out", str(out)]
         words = ["--quiet", f"decode.end_s={seconds:g}", "splat.model=none", "report.model=none"]
         subprocess.run([*command, *film.words, *words], cwd=ROOT, stdout=subprocess.DEVNULL)
+    if not (out / "manifest.json").exists():
+        raise RuntimeError(f"reel3d run did not finish {out}")
     if not (out / CLOUD).exists():
         return np.zeros((0, 3))
     states = {name: [State(0.0, out / name)] for name in (TRAJECTORY, CLOUD)}
