@@ -13,6 +13,7 @@ import os
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import pairwise
 
 from pipeline.native_threads import SETTINGS
 
@@ -28,7 +29,6 @@ from stages.pose import odometry
 from stages.pose._matching.selection import select
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import corridor
-from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
 from tests.support.scenes.shading import shade
 from tests.support.scenes.staged import Staged
 
@@ -37,8 +37,8 @@ CASES = 16
 EVERY = 9
 """Frames between two keyframes."""
 JPEG_QUALITY = 85
-WRONG_M = 0.2
-"""Error of a camera from which a join is wrong, and not only inexact."""
+INEXACT_M, WRONG_M = 0.05, 0.2
+"""Errors of a camera from which a place is inexact, and wrong."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,13 +65,13 @@ class Result:
     error_m: float
     """Largest error of a camera in any place."""
     warned: bool
-    """Whether there is a warning about the join or the poses."""
+    """Whether there is a warning about the join or the poses of that place."""
 
 
 @lru_cache(maxsize=1)
 def film_of(seed: int) -> Staged:
     """Return the walk of `corridor` through other rooms."""
-    return replace(corridor(), scene=rooms_in_a_row(range(4 * seed + 100, 4 * seed + 104)))
+    return corridor(seed=100 + 4 * seed)
 
 
 def keyframes_of(case: Case) -> Keyframes:
@@ -99,36 +99,33 @@ def keyframes_of(case: Case) -> Keyframes:
 def result_of(case: Case) -> Result:
     """Give the keyframes of a case to `pose/odometry` one by one."""
     keyframes, true = keyframes_of(case), film_of(case.seed).T_world_camera
-    events, places = list[Event](), list[Views]()
+    events, places = list[Event](), list[tuple[Views, bool]]()
     stage = odometry.Model(odometry.Config(growth=1))
     stage.open(Context(threads=1, grows=True, report=events.append))
     for last in keyframes.index:
         events.clear()
         views = stage.process(replace(select(keyframes, keyframes.index <= last), growing=True))
         if isinstance(views, Views):
-            places = [*(one for one in places if not np.isin(one.index, views.index).any()), views]
-    shots = [np.ptp(keyframes.shot[np.isin(keyframes.index, one.index)]) for one in places]
-    errors = [trajectory_error(one.T_world_camera, true[one.index]).largest_m for one in places]
-    text = " ".join(event.text for event in events if isinstance(event, Warn))
-    return Result(
-        name=case.name,
-        kind=case.kind,
-        joined=any(shots),
-        error_m=max(errors, default=0.0),
-        warned="not reliable" in text or "share only" in text,
-    )
+            text = " ".join(event.text for event in events if isinstance(event, Warn))
+            places = [one for one in places if not np.isin(one[0].index, views.index).any()]
+            places.append((views, "not reliable" in text or "share only" in text))
+    shots = [np.ptp(keyframes.shot[np.isin(keyframes.index, one.index)]) for one, _ in places]
+    errors = [
+        (trajectory_error(one.T_world_camera, true[one.index]).largest_m, warned)
+        for one, warned in places
+    ]
+    error_m, warned = max(errors, default=(0.0, False))
+    return Result(name=case.name, kind=case.kind, joined=any(shots), error_m=error_m, warned=warned)
 
 
 def table(results: list[Result]) -> Iterator[str]:
     """Yield the rows of the table."""
-    yield "| outcome | cases | with a warning | largest error, mm |\n|---|---|---|---|"
-    for name, some in {
-        "joined": [one for one in results if one.joined and one.error_m < WRONG_M],
-        "not joined": [one for one in results if not one.joined and one.error_m < WRONG_M],
-        "wrong": [one for one in results if one.error_m >= WRONG_M],
-    }.items():
-        error_mm = 1000 * max((one.error_m for one in some), default=0)
-        yield f"| {name} | {len(some)} | {sum(one.warned for one in some)} | {error_mm:.0f} |"
+    yield "| outcome | joined | not joined | with a warning |\n|---|---|---|---|"
+    limits = pairwise([0, INEXACT_M, WRONG_M, np.inf])
+    for name, (least, most) in zip(("right", "inexact", "wrong"), limits, strict=True):
+        some = [one for one in results if least <= one.error_m < most]
+        joined, warned = sum(one.joined for one in some), sum(one.warned for one in some)
+        yield f"| {name} | {joined} | {len(some) - joined} | {warned} |"
 
 
 def main() -> None:

@@ -546,7 +546,7 @@ class GrowingModels(PlaceMapper):
         )
         if place is None or len(np.setdiff1d(rows, place.rows)) > 1:
             return None
-        self._converge(place, keyframes)
+        self._converge_beginning(place, keyframes)
         return place
 
     def _repair(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:

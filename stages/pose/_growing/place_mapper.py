@@ -11,6 +11,7 @@ from stages.pose._calibration.lenses import Lenses
 from stages.pose._growing.initialization import FIRST
 from stages.pose._growing.pair_selection import pairs_around, pairs_until
 from stages.pose._growing.place_model import PlaceModel
+from stages.pose._growing.planar_ambiguity import better_plane
 from stages.pose._growing.readouts import Readouts, move_keypoints
 from stages.pose._growing.turns import follow_turn, is_supported, restore_turns
 from stages.pose._mapping.adjustment import CONVERGED, ROUGH_STEPS, ROUGHLY_CONVERGED, solve
@@ -320,6 +321,16 @@ class PlaceMapper:
         if place.model.num_reg_images() <= SMALL:
             self._refine_observations(place, keyframes)
         self._adjust(place, keyframes, converged)
+
+    def _converge_beginning(self, place: PlaceModel, keyframes: Keyframes) -> None:
+        """Do the work of `_converge` for a first model, whose plane may be the wrong one of two."""
+        self._converge(place, keyframes)
+        other = better_plane(
+            place.model, place.loss_scale_px, refine_intrinsics=self._refines, seed=self._seed
+        )
+        if other is not None:
+            place.model, place.judged_at = other, 0
+            self._converge(place, keyframes)
 
     def _adjust(
         self, place: PlaceModel, keyframes: Keyframes, converged: float, *, quickly: bool = False

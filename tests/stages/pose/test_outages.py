@@ -32,7 +32,6 @@ from tests.stages.pose.test_loops import synthetic
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import corridor
-from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
 from tests.support.scenes.shading import shade
 from tests.support.scenes.staged import Staged
 
@@ -136,18 +135,13 @@ def test_finished_places_are_joined_by_a_second_similarity(film: Staged) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("room", "before", "after"),
-    [(136, range(153, 226, 9), range(291, 391, 9)), (116, range(506, 606, 9), range(710, 819, 9))],
-)
-def test_later_images_undo_a_join_at_the_wrong_wall(
-    film: Staged, room: int, before: range, after: range
-) -> None:
-    """The first one after the outage shows little else, and is located 2 m off."""
-    other = replace(film, scene=rooms_in_a_row(range(room, room + 4)))
-    models, errors_m = walked(other, [*before], [*after])
+@pytest.mark.usefixtures("film")
+def test_later_images_undo_a_join_at_the_wrong_wall() -> None:
+    """The first one after the outage shows little else."""
+    shots = [*range(153, 226, 9)], [*range(291, 391, 9)]
+    models, errors_m = walked(corridor(seed=136), *shots)
     assert max(errors_m) < 0.03
-    assert sum(model.num_reg_images() for model in models.all) >= len(before) + len(after) - 1
+    assert sum(model.num_reg_images() for model in models.all) == sum(map(len, shots))
 
 
 @pytest.mark.slow

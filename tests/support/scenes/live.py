@@ -33,11 +33,14 @@ def loop(width: int = 640) -> Staged:
     return staged(around(3, seconds=15, length_m=13.5, **_size(width)))
 
 
-def corridor(width: int = 640) -> Staged:
-    """Walk through four rooms and back, turn to what was seen first, and begin again."""
+def corridor(width: int = 640, *, seed: int = 10) -> Staged:
+    """Walk through four rooms and back, turn to what was seen first, and begin again.
+
+    The rooms are those of `seed` and the next three.
+    """
     return Staged(
         path=walk((*THERE, *BACK, *AGAIN), 10, width),
-        scene=rooms_in_a_row((10, 11, 12, 13), width),
+        scene=rooms_in_a_row(range(seed, seed + 4), width),
         **_size(width),
     )
 
