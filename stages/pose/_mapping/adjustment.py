@@ -72,8 +72,9 @@ LOCAL_STEPS, LOCALLY_CONVERGED = 15, 1e-3
 LOCAL_TRUST_RADIUS = 1e6
 """Initial radius of Ceres' trust region there: the model is near its minimum, so steps need little
 damping. Measured in a turn on the spot: 5 instead of 8 iterations."""
-UNDAMPED_RADIUS = 1e8
-"""Initial radius of Ceres' trust region for steps without damping; its default is 1e4."""
+UNDAMPED_RADIUS, SHORT_RADIUS = 1e8, 1e2
+"""Initial radius of Ceres' trust region for steps without damping, and after steps that all went
+too far; its default is 1e4."""
 ROUGH_STEPS = 5
 """Number of iterations before the errors are measured."""
 CONTRADICTION = 1.002
@@ -207,7 +208,7 @@ def solve(
         everything.fix_gauge(pycolmap.BundleAdjustmentGauge.TWO_CAMS_FROM_WORLD)
     else:
         everything.set_constant_rig_from_world_pose(images[0].frame_id)
-    summary = pycolmap.create_default_ceres_bundle_adjuster(options, everything, model).solve()
+    loss = _minimize(options, everything, model)
     if not fixes_scale:
         scale = steps_before.sum() / _steps(images).sum()
         shift = (1 - scale) * images[0].projection_center()
@@ -215,7 +216,7 @@ def solve(
     # The loss does not keep points in front of the cameras.
     pycolmap.ObservationManager(model).filter_observations_with_negative_depth()
     model.update_point_3d_errors()
-    return float(summary.ceres_summary.final_cost)
+    return loss
 
 
 def solve_quickly(model: pycolmap.Reconstruction, scale_px: float, **options: Any) -> float:
@@ -253,6 +254,22 @@ def solve_locally(
     pycolmap.create_default_ceres_bundle_adjuster(options, some, model).solve()
     most_px = pycolmap.IncrementalMapperOptions().filter_max_reproj_error
     pycolmap.ObservationManager(model).filter_points3D(most_px, 0, point_ids)
+
+
+def _minimize(
+    options: pycolmap.BundleAdjustmentOptions,
+    config: pycolmap.BundleAdjustmentConfig,
+    model: pycolmap.Reconstruction,
+) -> float:
+    """Run Ceres on a model and return the remaining loss; `options` may be modified."""
+    for _ in range(2):
+        adjuster = pycolmap.create_default_ceres_bundle_adjuster(options, config, model)
+        summary = adjuster.solve().ceres_summary
+        if summary.final_cost < summary.initial_cost or not summary.num_unsuccessful_steps:
+            break
+        # Ceres also ends at a step across the minimum that happens to leave the loss as it was.
+        options.ceres.solver_options.initial_trust_region_radius = SHORT_RADIUS
+    return float(summary.final_cost)
 
 
 def _options(scale_px: float, steps: int, converged: float) -> pycolmap.BundleAdjustmentOptions:
