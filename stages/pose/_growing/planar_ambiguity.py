@@ -26,7 +26,7 @@ FLAT = 0.04
 """Median distance of the points from their plane, as a share of their depth, up to which the other
 solution is tried. Measured in front of walls: about 0.001, and up to 0.03 in wrong models."""
 BETTER = 0.98
-"""Share of the loss below which the other solution is taken. Measured on 85 beginnings in front of
+"""Share of the loss below which the other solution is taken. Measured on 89 beginnings in front of
 a wall: at most 0.965 where it is the right one, and at least 0.99 where it is wrong."""
 KEPT = 0.95
 """Share of the observations that it must keep."""

@@ -23,13 +23,13 @@ __all__ = ["ConfirmedJoin", "confirmed_join", "without_refuted_join"]
 
 FOUND_IN_JOIN = 0.5
 """Share of the surroundings that the images must confirm, also after the join. Measured on walks
-with outages: at least 0.55 for right joins, and less than 0.5 for most wrong ones."""
+with outages: at least 0.55 for all right joins but one, less than 0.5 for most wrong ones."""
 CONTESTED = 0.2
 """Share of the matches between two places that may contradict their join. Measured on walks with
 outages: most wrong joins are contradicted by more."""
 CLEARLY_FOUND = 0.75
 """Share of the surroundings that the images must confirm if more do. Measured on growing places: up
-to 0.7 for wrong joins. Right ones have 0.6 to 1, so some are put off as well."""
+to 0.7 for wrong joins, and once 0.78. Right ones have 0.6 to 1, so some are put off as well."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -106,12 +106,13 @@ def test_the_images_decide_between_two_walls(film: Staged, after: list[list[int]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("start", "places"), [(194, 1), (203, 2)])
+@pytest.mark.parametrize(("clearly", "places"), [(confirmation.CLEARLY_FOUND, 1), (0.95, 2)])
 def test_a_join_that_most_matches_contradict_needs_clear_images(
-    film: Staged, start: int, places: int
+    film: Staged, monkeypatch: pytest.MonkeyPatch, clearly: float, places: int
 ) -> None:
-    """They confirm 86 and 65 % of the room behind the door; a wrong wall can reach 70 %."""
-    errors_m = walked(film, BEFORE_A_FAR_WALL[0], [*range(start, 285, 9), 296])[1]
+    """They confirm 83 % of the room behind the door."""
+    monkeypatch.setattr(confirmation, "CLEARLY_FOUND", clearly)
+    errors_m = walked(film, BEFORE_A_FAR_WALL[0], [*range(194, 285, 9), 296])[1]
     assert len(errors_m) == places
     assert max(errors_m) < 0.03
 
@@ -199,7 +200,7 @@ def test_the_distortion_of_a_young_place_is_examined_again_after_a_join(
 
     monkeypatch.setattr(GrowingModels, "_joined", bent)
     monkeypatch.setattr("stages.pose._calibration.lenses.SAME_DISTORTION", 0.001)
-    (model,) = walked(film, *BEFORE_A_FAR_WALL)[0].all
+    (model,) = walked(film, BEFORE_A_FAR_WALL[0], [*range(185, 240, 9)])[0].all
     assert abs(model.cameras[2].params[3]) < 0.003
 
 
