@@ -33,7 +33,7 @@ from stages.pose._calibration.pixel_aspect import aspect_warning
 from stages.pose._calibration.slow_zoom import with_own_focal_lengths, zooms_slowly
 from stages.pose._calibration.zoom import end_of_zoom, may_zoom
 from stages.pose._growing.growing_models import GrowingModels
-from stages.pose._mapping.adjustment import adjust
+from stages.pose._mapping.adjustment import adjust, loss_scale_px
 from stages.pose._mapping.agreement import NEAR, Agreement, agreement, posed_features
 from stages.pose._mapping.cameras import (
     FOCAL_GUESS,
@@ -51,6 +51,7 @@ from stages.pose._mapping.focal_length import (
 )
 from stages.pose._mapping.mapper import fill_database, map_globally, map_incrementally
 from stages.pose._mapping.options import MappingOptions
+from stages.pose._mapping.planar_ambiguity import better_plane
 from stages.pose._mapping.turn_warning import turn_warning
 from stages.pose._mapping.views import views_from
 from stages.pose._matching.failure_reasons import (
@@ -437,9 +438,12 @@ class StructureFromMotion(ColmapStage[C]):
     ) -> tuple[pycolmap.Reconstruction, Agreement]:
         """Run the final adjustment of the largest model, and compare it with the images."""
         mapped = max(attempt.models[0].num_points3D(), 1)
-        model = adjust(
-            attempt.models[0], keyframes, refine_intrinsics=refines, keep_narrow=attempt.turned
+        adjusted = partial(
+            adjust, keyframes=keyframes, refine_intrinsics=refines, keep_narrow=attempt.turned
         )
+        model, seed = adjusted(attempt.models[0]), self.context.seed
+        other = better_plane(model, loss_scale_px(model), refine_intrinsics=refines, seed=seed)
+        model = model if other is None else adjusted(other)
         kept_share = model.num_points3D() / mapped
         model = keep_one_place(model, keyframes)
         verdict = agreement(posed_features(model), attempt.matched.pairs)

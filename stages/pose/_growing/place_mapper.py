@@ -11,7 +11,6 @@ from stages.pose._calibration.lenses import Lenses
 from stages.pose._growing.initialization import FIRST
 from stages.pose._growing.pair_selection import pairs_around, pairs_until
 from stages.pose._growing.place_model import PlaceModel
-from stages.pose._growing.planar_ambiguity import better_plane
 from stages.pose._growing.readouts import Readouts, move_keypoints
 from stages.pose._growing.turns import follow_turn, is_supported, restore_turns
 from stages.pose._mapping.adjustment import CONVERGED, ROUGH_STEPS, ROUGHLY_CONVERGED, solve
@@ -19,6 +18,7 @@ from stages.pose._mapping.agreement import NEAR
 from stages.pose._mapping.baselines import turns_on_the_spot
 from stages.pose._mapping.cameras import LensPrior
 from stages.pose._mapping.mapper import Mapper, fill_cache, fill_database, triangulate
+from stages.pose._mapping.planar_ambiguity import better_plane
 from stages.pose._mapping.readout import Readout
 from stages.pose._mapping.refinement import SmoothedImages, refine_observations
 from stages.pose._matching.features import Features

@@ -285,3 +285,30 @@ def test_occlusion_does_not_excuse_a_wrong_join(film: Staged, nearer_m: float) -
 def test_a_few_visible_cells_do_not_stand_for_all() -> None:
     assert Surroundings(predicted=40, visible=30, found=15).share == 0.5
     assert Surroundings(predicted=40, visible=4, found=4).share == 0.2
+
+
+def test_a_floor_is_found_from_farther_away() -> None:
+    """Its patches are then flatter, not only smaller."""
+    random = np.random.default_rng(0)
+    floor = cv2.GaussianBlur(random.uniform(0, 255, (1200, 1200)).astype(np.float32), (0, 0), 1.5)
+    K = np.array([[500, 0, 320], [0, 500, 0], [0, 0, 1.0]])
+    poses = np.array([np.column_stack([np.eye(3), [0, 0, back_m]]) for back_m in (0, 2.5)])
+    # A texel is 1 cm, and the floor 1.5 m below the cameras; OpenCV's pixel centers are at 0.
+    on_floor = np.array([[0.01, 0, -6], [0, 0, 1.5], [0, 0.01, 0], [0, 0, 1]])
+    to_opencv = np.array([[1, 0, -0.5], [0, 1, -0.5], [0, 0, 1]])
+    warps = to_opencv @ K @ poses @ on_floor
+    points = random.uniform((-1, 1.5, 3), (1, 1.5, 5), (200, 3))
+    posed = PosedImages(
+        keyframe=np.arange(2),
+        images=[cv2.warpPerspective(floor, H, (640, 360)) for H in warps],
+        masks=None,
+        cameras=[given_camera(1, K.ravel(), (640, 360))] * 2,
+        focal_px=np.full(2, K[0, 0]),
+        T_camera_world=poses,
+        points=points,
+        point=np.arange(len(points)),
+        view=np.ones(len(points), np.int64),
+        xy=(points + poses[1, :, 3]) @ K[:2].T / (points[:, 2:] + poses[1, 2, 3]),
+    )
+    far = np.array([False, True])
+    assert posed.found_around(far, ~far, occlusion=False).share > 0.9

@@ -4,10 +4,10 @@ import pycolmap
 import pytest
 
 from stages._geometry.transforms import invert
-from stages.pose._growing.planar_ambiguity import _other_solution, better_plane
 from stages.pose._mapping.adjustment import solve
 from stages.pose._mapping.agreement import posed_features
 from stages.pose._mapping.colmap_stage import silence_colmap
+from stages.pose._mapping.planar_ambiguity import _other_solution, better_plane
 from tests.stages.pose.test_outages import FIRST_ROOM, walked
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import corridor

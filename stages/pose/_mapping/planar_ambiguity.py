@@ -7,7 +7,9 @@ focal length, and later ones then look like a zoom or a stabilizer.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy
+from functools import partial
 
 import cv2
 import numpy as np
@@ -30,6 +32,9 @@ BETTER = 0.98
 a wall: at most 0.965 where it is the right one, and at least 0.99 where it is wrong."""
 KEPT = 0.95
 """Share of the observations that it must keep."""
+SAMPLE, PER_VIEW = 2000, 100
+"""Least number of observations, in all and for each view, on which large models are compared
+first. The wrong solution converges slowly."""
 LEAST_ANGLE_DEG = 3.0
 """Angle between the planes from which they are two solutions."""
 LEAST_COSINE = 0.05
@@ -43,7 +48,7 @@ def better_plane(
     """Return the other solution for a model of a flat scene if it fits better; else None.
 
     Args:
-        model: A few views, adjusted with refined observations; it is not modified.
+        model: Views that are adjusted with refined observations; it is not modified.
         scale_px: Scale of the robust loss that suits them. With a larger one, outliers decide.
         refine_intrinsics: Whether the focal length may change.
         seed: Seed of the random choices.
@@ -51,14 +56,31 @@ def better_plane(
     other = _other_solution(model, seed)
     if other is None:
         return None
-    own = copy(model)
-    loss, other_loss = (
-        solve(one, scale_px, refine_intrinsics=refine_intrinsics, refine_distortion=False)
-        for one in (own, other)
+    adjust = partial(
+        solve, scale_px=scale_px, refine_intrinsics=refine_intrinsics, refine_distortion=False
     )
-    # Points that end up behind a camera are removed.
-    whole = other.compute_num_observations() >= KEPT * own.compute_num_observations()
-    return other if whole and other_loss < BETTER * loss else None
+    every = model.compute_num_observations() // max(SAMPLE, PER_VIEW * model.num_reg_images())
+    if every > 1 and not _fits_better(_sample(other, every), _sample(model, every), adjust):
+        return None
+    return other if _fits_better(other, copy(model), adjust) else None
+
+
+def _fits_better(
+    other: pycolmap.Reconstruction, own: pycolmap.Reconstruction, adjust: Callable[..., float]
+) -> bool:
+    """Adjust two models with the same observations; return whether the first is clearly better."""
+    other_loss, loss = adjust(other), adjust(own)
+    # Points that end up behind a camera are removed, and have no loss.
+    kept = other.compute_num_observations() / max(own.compute_num_observations(), 1)
+    return kept >= KEPT and other_loss < BETTER * kept * loss
+
+
+def _sample(model: pycolmap.Reconstruction, every: int) -> pycolmap.Reconstruction:
+    """Return a copy of a model with one in so many of its points."""
+    sample, ids = copy(model), sorted(model.point3D_ids())
+    for point_id in set(ids) - set(ids[::every]):
+        sample.delete_point3D(point_id)
+    return sample
 
 
 def _other_solution(model: pycolmap.Reconstruction, seed: int) -> pycolmap.Reconstruction | None:
