@@ -39,6 +39,10 @@ SIGNIFICANT_IN_TURN = 100.0
 """The same for a change that a turn may explain: after a straight way, the focal length may still
 be wrong. Measured in such turns: changes of up to half the angle in rad, with gains of up to 64.
 Also for the step after a turn on the spot, whose points have only a rough depth: measured, 19."""
+FLAT = 1.08
+"""Ratio of the depths of far and near points below which that gain is needed as well: another focal
+length then only absorbs errors of the points. Measured before planes: gains of up to 55 at ratios
+of up to 1.05; zooms in rooms have ratios from 1.14."""
 WORSE = 2.0
 """Factor on the error of the neighbor up to which a zoom explains a keyframe. Otherwise free focal
 lengths would absorb the errors of a wrong model, and hide them."""
@@ -104,7 +108,8 @@ def camera_after(
         return None
     gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
     turn = pose.rotation.angle_to(start.rotation)
-    explained = zoom < LEAST_ZOOM + turn or turns_on_the_spot(model, other + 1)
+    near, far = np.quantile((start * xyz)[:, 2], (0.1, 0.9))
+    explained = zoom < LEAST_ZOOM + turn or far < FLAT * near or turns_on_the_spot(model, other + 1)
     needed = SIGNIFICANT_IN_TURN if explained else SIGNIFICANT
     return camera if gain > needed * free_px**2 else None
 

@@ -1,15 +1,21 @@
-"""A place that begins in front of a flat wall."""
+"""Places that are flat, or begin in front of a flat wall."""
+
+from types import ModuleType
 
 import pycolmap
 import pytest
 
+from pipeline.contract import Warn
 from stages._geometry.transforms import invert
+from stages.pose import colmap, odometry
 from stages.pose._mapping.adjustment import solve
 from stages.pose._mapping.agreement import posed_features
 from stages.pose._mapping.colmap_stage import silence_colmap
 from stages.pose._mapping.planar_ambiguity import _other_solution, better_plane
 from tests.stages.pose.test_outages import FIRST_ROOM, walked
+from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import trajectory_error
+from tests.support.scenes.flat import Flat, flight, wall
 from tests.support.scenes.live import corridor
 from tests.support.scenes.staged import Staged
 
@@ -49,3 +55,17 @@ def test_a_room_has_one_solution(film: Staged) -> None:
 def test_a_walk_that_begins_at_a_wall_is_right(film: Staged, start: int) -> None:
     (error_m,) = walked(film, [*range(start, start + 72, 9)])[1]
     assert error_m < 0.01
+
+
+def assert_right(true: Flat, model: ModuleType) -> None:
+    views, events = pose(keyframes(true.images), model)
+    assert trajectory_error(views.T_world_camera, true.T_world_camera).percent < 0.15
+    assert not [event.text for event in events if isinstance(event, Warn) and "zoom" in event.text]
+
+
+def test_a_file_that_only_shows_a_wall_is_right() -> None:
+    assert_right(wall(19), colmap)
+
+
+def test_a_flight_over_level_ground_is_no_zoom() -> None:
+    assert_right(flight(10), odometry)
