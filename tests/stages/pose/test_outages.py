@@ -137,12 +137,20 @@ def test_finished_places_are_joined_by_a_second_similarity(film: Staged) -> None
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("film")
-def test_later_images_undo_a_join_at_the_wrong_wall() -> None:
+@pytest.mark.parametrize(
+    ("seed", "before", "after", "lost"),
+    [
+        (136, range(153, 226, 9), range(291, 391, 9), 0),
+        (116, range(506, 606, 9), range(710, 819, 9), 1),
+    ],
+)
+def test_later_images_undo_a_join_at_the_wrong_wall(
+    seed: int, before: range, after: range, lost: int
+) -> None:
     """The first one after the outage shows little else."""
-    shots = [*range(153, 226, 9)], [*range(291, 391, 9)]
-    models, errors_m = walked(corridor(seed=136), *shots)
+    models, errors_m = walked(corridor(seed=seed), [*before], [*after])
     assert max(errors_m) < 0.03
-    assert sum(model.num_reg_images() for model in models.all) == sum(map(len, shots))
+    assert sum(model.num_reg_images() for model in models.all) >= len(before) + len(after) - lost
 
 
 @pytest.mark.slow
