@@ -9,14 +9,20 @@ the free blocks within the heap: malloc chooses among them without knowing which
 that returned pages are soon touched again, and resident memory would vary by tens of MB over an
 hour. It returns the end of the heap, though. That grows whenever more clips wait than ever before,
 as after a stall of the machine (measured: in steps of 4 to 7 MB, 33 to 44 MB in all).
+
+Python keeps freed objects too: in free lists, and names in its cache of methods. A worker fills
+these over more than an hour, so they are emptied every minute.
 """
 
 from __future__ import annotations
 
 import ctypes
 import functools
+import gc
+import itertools
 import math
 import os
+import sys
 import threading
 import time
 from typing import Any
@@ -31,6 +37,9 @@ TRIMMING_BYTES = 1 << 17
 """Size of a block that makes glibc examine the end of the heap when it is freed; 64 kB or more."""
 KEPT_S = 10.0
 """Time between two checks for memory to return, s."""
+COLLECTED_EVERY = 6
+"""Number of these checks between two garbage collections. One takes 1 to 70 ms; Python itself may
+not begin a full one for hours."""
 SPARE_BYTES = 256 << 20
 """Free memory that a busy process keeps beyond that time. A camera of 640x360 leaves 110 MB."""
 IDLE_SHARE = 0.01
@@ -67,14 +76,23 @@ def give_back() -> None:
 
 
 def _give_back_regularly() -> None:
-    while True:
+    for check in itertools.count(1):
         start_s = time.process_time()
         time.sleep(KEPT_S)
         idle = time.process_time() - start_s < IDLE_SHARE * KEPT_S
+        if check % COLLECTED_EVERY == 0:
+            _empty_python_caches()
         if idle or _free_bytes() > SPARE_BYTES:
             give_back()
         else:
             _shrink_heap()
+
+
+def _empty_python_caches() -> None:
+    # Renamed in Python 3.13.
+    (getattr(sys, "_clear_internal_caches", None) or vars(sys)["_clear_type_cache"])()
+    # Only a full collection empties the free lists.
+    gc.collect()
 
 
 def _shrink_heap() -> None:

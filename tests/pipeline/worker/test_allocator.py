@@ -82,3 +82,33 @@ def test_the_next_array_of_the_same_size_costs_no_pages() -> None:
     pages = (48 << 20) // 4096
     assert faults < without / 10 or faults < 10
     assert given_back > 0.9 * pages
+
+
+CACHED = """
+import gc, sys, time
+from pipeline.worker import allocator
+
+gc.collect()
+before = sys.getallocatedblocks()
+if sys.argv[1] == "free lists":
+    [(size,) * size for size in range(1, 5) for _ in range(2000)]
+else:
+    kinds = (int, float, str, bytes, list, tuple, set, dict) * 1000
+    names = [f"name_{number}" * (1 + number % 7) for number in range(len(kinds))]
+    any(map(hasattr, kinds, names))
+    del names
+print(sys.getallocatedblocks() - before)
+allocator.KEPT_S = 0.05
+allocator.keep_freed()
+end = time.monotonic() + 20
+while sys.getallocatedblocks() - before > 500 and time.monotonic() < end:
+    time.sleep(0.05)
+print(sys.getallocatedblocks() - before)
+"""
+
+
+@pytest.mark.parametrize("cache", ["free lists", "method cache"])
+def test_objects_that_python_keeps_are_released(cache: str) -> None:
+    filled, left = map(int, subprocess.check_output([sys.executable, "-c", CACHED, cache]).split())
+    assert filled > 1000
+    assert left <= 500
