@@ -1,9 +1,11 @@
 """Poses from views of a single plane, which allow two reconstructions.
 
-    python -m benchmarks.flat_scenes [--rooms 20] [--odometry] [--flights] [--results FILE]
+    python -m benchmarks.flat_scenes [--rooms 20] [--odometry] [--flights] [--nadir]
+                                     [--results FILE]
 
-Each seed gives a wall that is filmed by hand, or with `--flights` a flight over level ground. The
-focal length is unknown. Results are appended to FILE; cases that it holds are not repeated.
+Each seed gives a wall that is filmed by hand, or with `--flights` a flight over level ground, on
+which `--nadir` looks straight down. The focal length is unknown. Results are appended to FILE;
+cases that it holds are not repeated.
 """
 
 from __future__ import annotations
@@ -24,8 +26,9 @@ from pipeline.contract import Context, Event, Keyframes, Loss, Warn
 from pipeline.errors import PartNotMade
 from stages.pose import colmap, odometry
 from tests.support.scenes import trajectory_error
-from tests.support.scenes.flat import flight, wall
+from tests.support.scenes.flat import flight, nadir_flight, wall
 
+SCENES = {"wall": wall, "flight": flight, "nadir flight": nadir_flight}
 RIGHT_PERCENT, RIGHT_FOCAL = 0.15, 0.05
 """Errors up to which the path, in percent of its length, and the focal length count as right."""
 
@@ -35,13 +38,14 @@ class Case:
     """A scene and the model that poses it."""
 
     seed: int
-    flies: bool
+    scene: str
+    """A key of `SCENES`."""
     in_order: bool
 
     @property
     def kind(self) -> str:
         """Scene and model."""
-        return f"{'flight' if self.flies else 'wall'}, {'odometry' if self.in_order else 'colmap'}"
+        return f"{self.scene}, {'odometry' if self.in_order else 'colmap'}"
 
     @property
     def name(self) -> str:
@@ -70,7 +74,7 @@ class Result:
 
 def result_of(case: Case) -> Result:
     """Render a case and pose it as a file."""
-    true, model = (flight if case.flies else wall)(case.seed), odometry if case.in_order else colmap
+    true, model = SCENES[case.scene](case.seed), odometry if case.in_order else colmap
     index, events = np.arange(len(true.images)), list[Event]()
     keyframes = Keyframes(
         images=true.images,
@@ -101,19 +105,21 @@ def result_of(case: Case) -> Result:
 
 def table(results: list[Result]) -> Iterator[str]:
     """Yield the rows of the table."""
-    yield "| scene, model | cases | right | not right, with a message | without one |"
-    yield "|---|---|---|---|---|"
+    yield "| scene, model | cases | right | with a message | not right, with one | without |"
+    yield "|---|---|---|---|---|---|"
     for kind in sorted({one.kind for one in results}):
         some = [one for one in results if one.kind == kind]
         said = [bool(one.messages) for one in some if not one.right]
-        counts = len(some), len(some) - len(said), sum(said), said.count(False)
+        right = [bool(one.messages) for one in some if one.right]
+        counts = len(some), len(right), sum(right), sum(said), said.count(False)
         yield f"| {kind} | {' | '.join(map(str, counts))} |"
 
 
 def main() -> None:
-    flags = "--odometry", "--flights"
+    flags = "--odometry", "--flights", "--nadir"
     given = options(__doc__ or "", rooms=20, results="flat_scenes.jsonl", flags=flags)
-    cases = (Case(seed=n, flies=given.flights, in_order=given.odometry) for n in range(given.rooms))
+    scene = "nadir flight" if given.nadir else "flight" if given.flights else "wall"
+    cases = (Case(seed=n, scene=scene, in_order=given.odometry) for n in range(given.rooms))
     print(*table(measured(given.results, Result, cases, result_of)), sep="\n")
 
 

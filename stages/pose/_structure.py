@@ -44,6 +44,7 @@ from stages.pose._mapping.cameras import (
 from stages.pose._mapping.colmap_stage import ColmapStage
 from stages.pose._mapping.fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._mapping.focal_length import (
+    flat_scene_warning,
     focal_warning,
     is_far_too_long,
     unusual_lens_warning,
@@ -163,7 +164,7 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 18
+    version = 19
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
 
@@ -287,7 +288,7 @@ class StructureFromMotion(ColmapStage[C]):
 
     def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
         """Return the warning about a focal length that the images leave open; else nothing."""
-        return focal_warning(model) or wide_lens_warning(model)
+        return focal_warning(model) or flat_scene_warning(model) or wide_lens_warning(model)
 
     def _warn_of_prior(self, model: pycolmap.Reconstruction, keyframes: Keyframes) -> None:
         """Report a field of view that a finished model contradicts; `adjust` tests intrinsics."""

@@ -4,6 +4,9 @@ Without a rotation it does not: any other focal length fits the images equally w
 that is stretched along the viewing direction (Sturm, Critical motion sequences for monocular
 self-calibration, 1997). Measured on rendered films from a slider: up to 132 % off, with a median
 residual of 0.06 px. The tremor of a hand usually suffices for a few percent.
+
+In front of a plane that is parallel to the images it does not: a slight turn then looks like a step
+aside, and only the ratio of distance and focal length is known.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ __all__ = [
     "allows_focal_length",
     "determines_focal_length",
     "field_of_view_deg",
+    "flat_scene_warning",
     "focal_share",
     "focal_warning",
     "has_diverged",
@@ -82,6 +86,9 @@ WIDE_FOCAL, WIDE_IMAGES = 0.65, 8
 """Such a share, 75 degrees of view, below which a tremor may have been stabilized; and the number
 of images from which that is reported. Measured on seven rendered walks: 0.46 to 0.65 instead of
 0.75 or 0.8, in two of them with residuals like noise."""
+FLAT, FLAT_IMAGES = 1.05, 16
+"""Ratio of the depths of far and near points that some image must exceed, and the number of images
+that are examined. Measured on rendered flights over level ground: up to 16 % off below it."""
 USUAL_DEG = (20.0, 125.0)
 """Range of fields of view that an estimate is believed in. Measured on real footage with a zoom
 that was taken for a motion: 7 to 12 degrees, and residuals like noise."""
@@ -164,6 +171,19 @@ def focal_warning(model: pycolmap.Reconstruction) -> str:
     )
 
 
+def flat_scene_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about an estimate from views at a right angle to a plane; else nothing."""
+    ids = sorted(model.reg_image_ids())
+    some = ids[:: max(1, len(ids) // FLAT_IMAGES)]
+    if has_prior(_cameras(model)) or any(_depth_ratio(model, one) > FLAT for one in some):
+        return ""
+    return (
+        "the camera faces a flat scene, such as level ground from above, so its focal length and "
+        "distance may be more than 5 % off: give the field of view, such as pose.fov_deg=70, or "
+        "also film the scene at a slant"
+    )
+
+
 def rough_focal_warning(model: pycolmap.Reconstruction) -> str:
     """Return the warning about a focal length that only a slight tremor gives; else nothing."""
     due = model.num_reg_images() >= SETTLED and is_sideways_estimate(model)
@@ -236,6 +256,16 @@ def _evidence(model: pycolmap.Reconstruction) -> float:
     evidence_px = turn * focal_px * (0.5 / max(share, LIKELY_FOCAL[0])) ** 2
     errors_px = [point.error for point in model.points3D.values() if point.error >= 0]
     return float(evidence_px / np.median(errors_px or [np.inf]))
+
+
+def _depth_ratio(model: pycolmap.Reconstruction, image_id: int) -> float:
+    """Return the depth of the far points of an image over that of its near ones; 1 without any."""
+    image = model.image(image_id)
+    xyz = [model.point3D(one.point3D_id).xyz for one in image.get_observation_points2D()]
+    if not xyz:
+        return 1.0
+    near, far = np.quantile((image.cam_from_world() * np.array(xyz))[:, 2], (0.1, 0.9))
+    return float(far / near)
 
 
 def _cameras(model: pycolmap.Reconstruction) -> Iterator[pycolmap.Camera]:

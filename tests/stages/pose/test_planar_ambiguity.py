@@ -2,6 +2,7 @@
 
 from types import ModuleType
 
+import numpy as np
 import pycolmap
 import pytest
 
@@ -15,7 +16,7 @@ from stages.pose._mapping.planar_ambiguity import _other_solution, better_plane
 from tests.stages.pose.test_outages import FIRST_ROOM, walked
 from tests.stages.pose.test_pose import keyframes, pose
 from tests.support.scenes import trajectory_error
-from tests.support.scenes.flat import Flat, flight, wall
+from tests.support.scenes.flat import Flat, flight, nadir_flight, wall
 from tests.support.scenes.live import corridor
 from tests.support.scenes.staged import Staged
 
@@ -69,3 +70,24 @@ def test_a_file_that_only_shows_a_wall_is_right() -> None:
 
 def test_a_flight_over_level_ground_is_no_zoom() -> None:
     assert_right(flight(10), odometry)
+
+
+def flat_warned(images: np.ndarray, model: ModuleType, **options: float) -> tuple[bool, float]:
+    """Return whether there is a warning about a flat scene, and the focal length, px."""
+    views, events = pose(keyframes(images), model, **options)
+    warned = any(isinstance(event, Warn) and "faces a flat scene" in event.text for event in events)
+    return warned, views.intrinsics[0, 0, 0]
+
+
+@pytest.mark.parametrize("model", [colmap, odometry])
+def test_a_view_straight_down_needs_the_field_of_view(model: ModuleType) -> None:
+    true = nadir_flight(5)
+    assert flat_warned(true.images[:8], model)[0]
+    fov_deg = np.degrees(2 * np.arctan(true.K[0, 2] / true.K[0, 0]))
+    given = flat_warned(true.images[:8], model, fov_deg=fov_deg)
+    assert given == (False, pytest.approx(true.K[0, 0], rel=0.005))
+
+
+def test_a_plane_at_a_slant_gives_the_focal_length() -> None:
+    true = flight(0)
+    assert flat_warned(true.images[:12], odometry) == (False, pytest.approx(true.K[0, 0], rel=0.02))

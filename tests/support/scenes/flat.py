@@ -42,14 +42,24 @@ def flight(seed: int) -> Flat:
     return _filmed(rng, int(rng.integers(20, 40)), way, np.array([0, rng.uniform(-35, 35), 0]))
 
 
-def _filmed(rng: np.random.Generator, views: int, way: np.ndarray, slant_deg: np.ndarray) -> Flat:
+def nadir_flight(seed: int) -> Flat:
+    """Film like `flight`, but within 3 degrees of straight down, and with a steadier camera."""
+    rng = np.random.default_rng([seed, 33])
+    way = DISTANCE_M * rng.uniform(1, 3) * np.array([0, 1, rng.normal(0, 0.03)])
+    views, slant_deg = int(rng.integers(20, 40)), np.append(rng.uniform(-3, 3, 2), 0) * rng.random()
+    return _filmed(rng, views, way, slant_deg, unrest=rng.uniform(0.1, 1))
+
+
+def _filmed(
+    rng: np.random.Generator, views: int, way: np.ndarray, slant_deg: np.ndarray, unrest: float = 1
+) -> Flat:
     texels = round(SIDE_M / TEXEL_M)
     gray = (128 + 45 * fractal(rng, (texels, texels), 60, 5, 0.85)).clip(0, 255).astype(np.uint8)
     focal_px = rng.uniform(420, 700)
     K = np.array([[focal_px, 0, SIZE[0] / 2], [0, focal_px, SIZE[1] / 2], [0, 0, 1]])
     along = np.linspace(-0.5, 0.5, views)[:, None]
     sweep_deg = rng.uniform(-1, 1, 3) * (20, 8, 3) * rng.random()
-    angles = np.radians(slant_deg + along * sweep_deg + rng.normal(0, 0.3, (views, 3)))
+    angles = np.radians(slant_deg + unrest * (along * sweep_deg + rng.normal(0, 0.3, (views, 3))))
     centers = -DISTANCE_M * turn(*np.radians(slant_deg))[:, 2] + rng.normal(0, 0.004, (views, 3))
     centers += along * way + along**2 * rng.normal(0, 0.4, 3) * rng.random()
     poses = np.array([rigid(turn(*a), c) for a, c in zip(angles, centers, strict=True)])
