@@ -30,11 +30,11 @@ def keyframes_in(folder: Path) -> set[int]:
 def holds(folder: Path, views: Views) -> bool:
     """Return whether the run folder holds the place of an older state, in the same world.
 
-    It does not if the camera has left that place, or if it was joined to an earlier one. Without
-    cameras in the folder, nothing contradicts it.
+    It does not if the camera has left that place, if it was joined to an earlier one, or if the
+    last views were taken back. Without cameras in the folder, nothing contradicts it.
     """
     index, here = set(views.index.tolist()), keyframes_in(folder)
-    if here and (index.isdisjoint(here) or min(here) < min(index)):
+    if here and (index.isdisjoint(here) or min(here) < min(index) or max(here) < max(index)):
         return False
     earlier = map(keyframes_in, earlier_places(folder))
     return not any(keeps_beginning(some, index, views.dropped_before) for some in earlier)

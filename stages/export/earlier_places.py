@@ -93,6 +93,9 @@ class Model(Stage[Config]):
                 for name in (SPLATS, *(SURFACE if points is None else ())):
                     (folder / name).unlink(missing_ok=True)
                 here = set[int]()
+            if here and views.growing and max(index) < max(here) and continued(here):
+                # Its splats have been trained on views that were wrong.
+                (folder / SPLATS).unlink(missing_ok=True)
             if here and not views.growing:
                 _leave_world(folder, root, Stretch.of(views, points))
             if views.growing and again:

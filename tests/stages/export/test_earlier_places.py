@@ -109,6 +109,18 @@ def test_joined_places_have_the_splats_of_the_first_whose_world_they_are_in(run)
     assert not (run / "places").exists()
 
 
+@pytest.mark.parametrize("trained_meanwhile", [False, True])
+def test_splats_of_a_join_that_is_undone_are_not_kept(tmp_path, trained_meanwhile):
+    joined = range(KITCHEN.stop + 3)
+    write(tmp_path, joined)
+    train(tmp_path, joined)
+    write(tmp_path, KITCHEN)
+    if trained_meanwhile:
+        train(tmp_path, joined)
+    write(tmp_path, HALL)
+    assert [held(folder) for folder in earlier(tmp_path)] == [([*KITCHEN], 0, 0, None)]
+
+
 def test_finished_places_replace_them(run):
     write(run, KITCHEN, growing=False)
     assert [held(folder)[0] for folder in earlier(run)] == [[*HALL]]
