@@ -16,6 +16,7 @@ from pipeline.contract import Array
 from pipeline.errors import later
 from stages.pose._calibration.submodels import sample_points, submodel
 from stages.pose._mapping.adjustment import loss_scale_px, solve
+from stages.pose._mapping.focal_length import faces_flat_scene
 from stages.pose._mapping.model_arrays import ModelArrays
 
 pycolmap = later("pycolmap")
@@ -41,6 +42,9 @@ def zooms_slowly(model: pycolmap.Reconstruction, arrays: ModelArrays | None = No
     `arrays` hold the images that are examined; None: all.
     """
     if model.num_reg_images() < LEAST_IMAGES or not model.num_points3D():
+        return False
+    if faces_flat_scene(model):
+        # A zoom then looks like a step ahead. Measured: own focal lengths vary by a third.
         return False
     arrays = arrays or ModelArrays.of(model)
     wanted = OBSERVATIONS * len(arrays.image_id)

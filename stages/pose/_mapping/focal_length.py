@@ -30,6 +30,7 @@ __all__ = [
     "WIDE_FOCAL",
     "allows_focal_length",
     "determines_focal_length",
+    "faces_flat_scene",
     "field_of_view_deg",
     "flat_scene_warning",
     "focal_share",
@@ -88,7 +89,7 @@ of images from which that is reported. Measured on seven rendered walks: 0.46 to
 0.75 or 0.8, in two of them with residuals like noise."""
 FLAT, FLAT_IMAGES = 1.05, 16
 """Ratio of the depths of far and near points that some image must exceed, and the number of images
-that are examined. Measured on rendered flights over level ground: up to 16 % off below it."""
+that are examined. Measured on rendered flights over level ground: up to 21 % off below it."""
 USUAL_DEG = (20.0, 125.0)
 """Range of fields of view that an estimate is believed in. Measured on real footage with a zoom
 that was taken for a motion: 7 to 12 degrees, and residuals like noise."""
@@ -153,6 +154,12 @@ def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
     return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
 
 
+def faces_flat_scene(model: pycolmap.Reconstruction) -> bool:
+    """Return whether each image shows its points at nearly one depth."""
+    ids = sorted(model.reg_image_ids())
+    return all(_depth_ratio(model, one) <= FLAT for one in ids[:: max(1, len(ids) // FLAT_IMAGES)])
+
+
 def is_far_too_long(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length is longer than `LONGEST_FOCAL`, without evidence for it."""
     return focal_share(model) > LONGEST_FOCAL and _is_unknown(model)
@@ -173,9 +180,7 @@ def focal_warning(model: pycolmap.Reconstruction) -> str:
 
 def flat_scene_warning(model: pycolmap.Reconstruction) -> str:
     """Return the warning about an estimate from views at a right angle to a plane; else nothing."""
-    ids = sorted(model.reg_image_ids())
-    some = ids[:: max(1, len(ids) // FLAT_IMAGES)]
-    if has_prior(_cameras(model)) or any(_depth_ratio(model, one) > FLAT for one in some):
+    if has_prior(_cameras(model)) or not faces_flat_scene(model):
         return ""
     return (
         "the camera faces a flat scene, such as level ground from above, so its focal length and "

@@ -72,6 +72,10 @@ def test_a_flight_over_level_ground_is_no_zoom() -> None:
     assert_right(flight(10), odometry)
 
 
+def test_a_file_that_looks_straight_down_is_no_slow_zoom() -> None:
+    assert_right(nadir_flight(34), colmap)
+
+
 def flat_warned(images: np.ndarray, model: ModuleType, **options: float) -> tuple[bool, float]:
     """Return whether there is a warning about a flat scene, and the focal length, px."""
     views, events = pose(keyframes(images), model, **options)
