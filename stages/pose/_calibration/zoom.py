@@ -18,6 +18,7 @@ from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._calibration.readout_fit import offset_among
 from stages.pose._mapping.baselines import turns_on_the_spot
+from stages.pose._mapping.focal_length import depth_range
 from stages.pose._mapping.mapper import FOCAL_RATIOS, POSE_ERROR_PX
 from stages.pose._matching.features import Features
 from stages.pose._matching.pairs import Pair
@@ -108,7 +109,7 @@ def camera_after(
         return None
     gain = min(len(known), INDEPENDENT) * (fixed_px**2 - free_px**2)
     turn = pose.rotation.angle_to(start.rotation)
-    near, far = np.quantile((start * xyz)[:, 2], (0.1, 0.9))
+    near, far = depth_range(start, xyz)
     explained = zoom < LEAST_ZOOM + turn or far < FLAT * near or turns_on_the_spot(model, other + 1)
     needed = SIGNIFICANT_IN_TURN if explained else SIGNIFICANT
     return camera if gain > needed * free_px**2 else None

@@ -29,6 +29,7 @@ __all__ = [
     "STABILIZED_WARNING",
     "WIDE_FOCAL",
     "allows_focal_length",
+    "depth_range",
     "determines_focal_length",
     "faces_flat_scene",
     "field_of_view_deg",
@@ -154,6 +155,11 @@ def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
     return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
 
 
+def depth_range(cam_from_world: pycolmap.Rigid3d, xyz: Array) -> Array:
+    """Return the depths [2] of the near and of the far ones among points [N, 3] of the world."""
+    return np.quantile((cam_from_world * xyz)[:, 2], (0.1, 0.9))
+
+
 def faces_flat_scene(model: pycolmap.Reconstruction) -> bool:
     """Return whether each image shows its points at nearly one depth."""
     ids = sorted(model.reg_image_ids())
@@ -269,8 +275,8 @@ def _depth_ratio(model: pycolmap.Reconstruction, image_id: int) -> float:
     xyz = [model.point3D(one.point3D_id).xyz for one in image.get_observation_points2D()]
     if not xyz:
         return 1.0
-    near, far = np.quantile((image.cam_from_world() * np.array(xyz))[:, 2], (0.1, 0.9))
-    return float(far / near)
+    near, far = depth_range(image.cam_from_world(), np.array(xyz))
+    return far / near
 
 
 def _cameras(model: pycolmap.Reconstruction) -> Iterator[pycolmap.Camera]:

@@ -38,16 +38,20 @@ def wall(seed: int) -> Flat:
 def flight(seed: int) -> Flat:
     """Film one to three times the height along the plane, facing it or looking somewhat ahead."""
     rng = np.random.default_rng([seed, 32])
-    way = DISTANCE_M * rng.uniform(1, 3) * np.array([0, 1, rng.normal(0, 0.03)])
+    way = _way_of_flight(rng)
     return _filmed(rng, int(rng.integers(20, 40)), way, np.array([0, rng.uniform(-35, 35), 0]))
 
 
 def nadir_flight(seed: int) -> Flat:
     """Film like `flight`, but within 3 degrees of straight down, and with a steadier camera."""
     rng = np.random.default_rng([seed, 33])
-    way = DISTANCE_M * rng.uniform(1, 3) * np.array([0, 1, rng.normal(0, 0.03)])
+    way = _way_of_flight(rng)
     views, slant_deg = int(rng.integers(20, 40)), np.append(rng.uniform(-3, 3, 2), 0) * rng.random()
     return _filmed(rng, views, way, slant_deg, unrest=rng.uniform(0.1, 1))
+
+
+def _way_of_flight(rng: np.random.Generator) -> np.ndarray:
+    return DISTANCE_M * rng.uniform(1, 3) * np.array([0, 1, rng.normal(0, 0.03)])
 
 
 def _filmed(
