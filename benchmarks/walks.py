@@ -7,7 +7,8 @@ chosen on those. Here each kind is filmed in other rooms. Every tenth frame of 3
 keyframe, compressed as JPEG, and they arrive one by one with the options of preset live. With
 `--readout-ms`, the camera has a rolling shutter; with `--stabilized`, four times the tremor and an
 optical stabilizer. `--uncorrected` leaves these as they are. With `--file`, the options are those
-of `reel3d run pose.model=odometry`, and the finished places count.
+of `reel3d run pose.model=odometry`, and the finished places count; with `--colmap`, all keyframes
+go to the default `pose/colmap` at once.
 
 A place is wrong if, in its last state, its focal length is off by more than 5 % or its trajectory
 by more than 1 % of its path. Rendering takes 0.15 CPU s a keyframe, once; with a shutter, 0.5.
@@ -34,7 +35,7 @@ import numpy as np
 from benchmarks.continued import measured
 from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.worker.allocator import keep_freed
-from stages.pose import odometry
+from stages.pose import colmap, odometry
 from stages.pose._matching.selection import select
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.films import around, film
@@ -148,19 +149,20 @@ def keyframes_of(
 
 
 def measure(
-    case: Case, readout_s: float, *, stabilized: bool, corrected: bool, file: bool
+    case: Case, readout_s: float, *, stabilized: bool, corrected: bool, file: bool, grows: bool
 ) -> Result:
     """Follow a film."""
     whole = KINDS[case.kind](seed := int(case.name))
     if stabilized:
         whole = unsteady(whole, STABILIZED_TREMOR, seed + 5)
     keyframes, truth = keyframes_of(whole, readout_s, stabilized=stabilized)
-    stage = odometry.Model(
-        odometry.Config(growth=2 if file else 1, rolling_shutter=corrected, stabilizer=corrected)
+    config = odometry.Config(
+        growth=2 if file else 1, rolling_shutter=corrected, stabilizer=corrected
     )
+    stage = odometry.Model(config) if grows else colmap.Model(colmap.Config())
     stage.open(Context(threads=1))
     first, places, cpu_s = 0, list[Views](), 0.0
-    for count in range(2, len(truth) + 1):
+    for count in range(2 if grows else len(truth), len(truth) + 1):
         some = select(keyframes, keyframes.index < count)
         some = replace(some, growing=not (file and count == len(truth)))
         start_s = time.process_time()
@@ -214,6 +216,7 @@ def main() -> None:
     parser.add_argument("--stabilized", action="store_true")
     parser.add_argument("--uncorrected", action="store_true")
     parser.add_argument("--file", action="store_true")
+    parser.add_argument("--colmap", action="store_true")
     arguments = parser.parse_args()
     seeds = range(FIRST_SEED, FIRST_SEED + arguments.rooms)
     cases = [Case(kind=kind, name=str(seed)) for kind in arguments.only for seed in seeds]
@@ -222,7 +225,8 @@ def main() -> None:
         readout_s=arguments.readout_ms / 1000,
         stabilized=arguments.stabilized,
         corrected=not arguments.uncorrected,
-        file=arguments.file,
+        file=arguments.file or arguments.colmap,
+        grows=not arguments.colmap,
     )
     results = measured(arguments.results, Result, cases, run)
     print(

@@ -26,6 +26,7 @@ from stages.pose._growing.place_mapper import SMALL
 from stages.pose._growing.readouts import Readouts, rectified
 from stages.pose._mapping.adjustment import focal_deviation, loss_scale_px, with_better_intrinsics
 from stages.pose._mapping.agreement import agreement, posed_features
+from stages.pose._mapping.attempts import GOOD_SHARE, Attempt, MatchedKeyframes
 from stages.pose._mapping.baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._mapping.cameras import with_usable_intrinsics
 from stages.pose._mapping.focal_length import (
@@ -44,13 +45,7 @@ from stages.pose._matching.front_end import FrontEnd
 from stages.pose._matching.selection import select
 from stages.pose._places.loops import twins_warning
 from stages.pose._places.splitting import with_largest
-from stages.pose._structure import (
-    GOOD_SHARE,
-    Attempt,
-    MatchedKeyframes,
-    Reconstruction,
-    StructureFromMotion,
-)
+from stages.pose._structure import Reconstruction, StructureFromMotion
 
 pycolmap = later("pycolmap")
 

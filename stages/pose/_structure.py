@@ -7,8 +7,11 @@ A camera that does not turn needs its field of view, see `_mapping/focal_length.
 
 If the first attempt leaves out more than a twentieth of the keyframes of its shots, others follow:
 a separate focal length for every keyframe (for a lens that zoomed), then all pairs with twice the
-features. The best attempt is used, the first on a tie. If it disagrees with its images, and these
-show a zoom, they are added one by one as in a growing place: see `_calibration/zoom.py`.
+features. The best attempt is used, the first on a tie.
+
+COLMAP follows neither a fast zoom nor a wide turn on the spot. Where a video with either gives an
+incomplete or doubtful model, its keyframes are added one by one as in a growing place: see
+`_calibration/zoom.py` and `_growing/turns.py`.
 
 A camera that is static, or only rotates or zooms, is detected before mapping, since COLMAP would
 register it: see `_geometry/static_camera.py` and `_matching/parallax.py`.
@@ -35,6 +38,7 @@ from stages.pose._calibration.zoom import end_of_zoom, may_zoom
 from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._mapping.adjustment import adjust, loss_scale_px
 from stages.pose._mapping.agreement import NEAR, Agreement, agreement, posed_features
+from stages.pose._mapping.attempts import Attempt, MatchedKeyframes
 from stages.pose._mapping.cameras import (
     FOCAL_GUESS,
     FOCAL_GUESSES,
@@ -62,9 +66,8 @@ from stages.pose._matching.failure_reasons import (
     why_no_motion,
     why_nothing_to_map,
 )
-from stages.pose._matching.features import Features
 from stages.pose._matching.front_end import FrontEnd
-from stages.pose._matching.pairs import Pair, choose_pairs, verify
+from stages.pose._matching.pairs import choose_pairs, verify
 from stages.pose._matching.parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._matching.patch_alignment import compile_kernels
 from stages.pose._matching.selection import select
@@ -77,16 +80,8 @@ from stages.pose._places.weak_joins import weak_join_warning
 
 pycolmap = later("pycolmap")
 
-__all__ = [
-    "GOOD_SHARE",
-    "Attempt",
-    "MatchedKeyframes",
-    "Reconstruction",
-    "StructureFromMotion",
-]
+__all__ = ["Reconstruction", "StructureFromMotion"]
 
-GOOD_SHARE = 0.95
-"""Share of the keyframes of a model's shots below which another attempt is made."""
 BETTER = 1.1
 """Factor by which a later attempt must pose more keyframes to replace an earlier one."""
 LEFT_SHARE = 0.5
@@ -96,38 +91,6 @@ FEW = 12
 
 
 C = TypeVar("C", bound=MappingOptions)
-
-
-@dataclass(frozen=True, kw_only=True)
-class MatchedKeyframes:
-    """Features and verified pairs of the keyframes, and the parallax evidence."""
-
-    features: list[Features]
-    pairs: list[Pair]
-    evidence: ParallaxEvidence
-
-
-@dataclass(frozen=True, kw_only=True)
-class Attempt:
-    """Result of one strategy: its models, the largest first."""
-
-    matched: MatchedKeyframes
-    models: list[pycolmap.Reconstruction]
-    masked: bool = False
-    """Whether masked pixels were left out."""
-    turned: bool = False
-    """Whether its poses need points with little parallax, see `_growing/turns.py`."""
-
-    @property
-    def views(self) -> int:
-        """Number of keyframes in the largest model; 0 if it has no points left."""
-        if not self.models or not self.models[0].num_points3D():
-            return 0
-        return self.models[0].num_reg_images()
-
-    def rivals(self, first: Attempt) -> bool:
-        """Return whether it has a model of nearly as many keyframes as a first attempt."""
-        return self.views >= max(GOOD_SHARE * first.views, 1)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -164,9 +127,11 @@ class Reconstruction:
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 19
+    version = 20
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
+    tracks_turns: ClassVar[bool] = False
+    """Whether a video with a turn on the spot is matched again, with fast SIFT and KLT."""
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -335,9 +300,11 @@ class StructureFromMotion(ColmapStage[C]):
             keyframes.masks, keyframes.invalid
         )
         for attempt in self.strategies(keyframes, masked=masked):
-            if best is None or attempt.views >= BETTER * best.views:
+            if best is None:
+                best = self._completed(attempt, keyframes)
+            elif attempt.views >= BETTER * best.views:
                 best = attempt
-            if attempt.matched.evidence.no_parallax or _complete(best, keyframes):
+            if attempt.matched.evidence.no_parallax or best.is_complete(keyframes):
                 break
         assert best is not None
         matched = best.matched
@@ -389,7 +356,11 @@ class StructureFromMotion(ColmapStage[C]):
             if second[1].resolves(verdict) and not is_far_too_long(second[0]):
                 return *second, None
         if failed:
-            first = [(zoomed, keyframes, refines)] if zoomed else []
+            in_order = zoomed
+            # An incomplete one was mapped through its turns already.
+            if not zoomed and attempt.is_complete(keyframes):
+                in_order = self._map_turn(attempt, keyframes)
+            first = [(in_order, keyframes, refines)] if in_order else []
             for other, known, refined in chain(
                 first, self._other_ways(attempt, keyframes, verdict)
             ):
@@ -399,6 +370,8 @@ class StructureFromMotion(ColmapStage[C]):
                     least = max(LEFT_SHARE * count, 1)
                     if second[1].resolves(verdict) and second[0].num_points3D() >= least:
                         (model, verdict), keyframes, refines = second, known, refined
+                        # Its loops are closed already.
+                        jumped &= not other.turned
                         break
         if not jumped or verdict.jumps:
             return model, verdict, None
@@ -499,20 +472,42 @@ class StructureFromMotion(ColmapStage[C]):
         evidence = partial(parallax_evidence, features=features, size=size, focal_px=None)
         if not end_of_zoom(pairs, features, evidence):
             return None
+        other = self._map_in_order(attempt, keyframes)
+        return other if other.models and has_zoomed(other.models[0]) else None
+
+    def _map_turn(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
+        """Map the keyframes of a video in order, through turns on the spot; None without any."""
+        # A place that has grown was mapped in this way.
+        if self.grows or keyframes.names or attempt.turned or not attempt.enters_turn():
+            return None
+        other = self._map_in_order(attempt, keyframes, tracked=self.tracks_turns)
+        return other if other.turned else None
+
+    def _completed(self, attempt: Attempt, keyframes: Keyframes) -> Attempt:
+        """Return a larger attempt if one ends in a turn on the spot; else the same."""
+        other = None if attempt.is_complete(keyframes) else self._map_turn(attempt, keyframes)
+        return other if other and other.views > attempt.views else attempt
+
+    def _map_in_order(
+        self, attempt: Attempt, keyframes: Keyframes, *, tracked: bool = False
+    ) -> Attempt:
+        """Add the keyframes one by one, with the matches of an attempt or with `tracked` ones."""
+        matched = attempt.matched
         models = GrowingModels(
-            front_end=self.front_end,
+            front_end=None if tracked else self.front_end,
             features=self.most(len(keyframes.index)),
+            adaptive=tracked,
             overlap=self.config.overlap,
             angle_deg=self.config.init_angle_deg,
-            refine_intrinsics=True,
+            refine_intrinsics=self._refines_intrinsics(keyframes),
             exact=True,
             seed=self.context.seed,
             lens=self.config.lens,
         )
-        models.add(keyframes, (features, pairs))
-        if not (models.all and has_zoomed(models.all[0])):
-            return None
-        return replace(attempt, models=models.all, turned=models.turned)
+        models.add(keyframes, None if tracked else (matched.features, matched.pairs))
+        if tracked:
+            matched = replace(matched, features=models.features, pairs=models.pairs)
+        return replace(attempt, matched=matched, models=models.all, turned=models.turned)
 
     def _map_again(
         self, keyframes: Keyframes, matched: MatchedKeyframes, *, refines: bool, parallax: float
@@ -555,7 +550,7 @@ class StructureFromMotion(ColmapStage[C]):
             attempt = self._map(keyframes, matched, angle_deg=angle, inliers=60, guess=guess)
             if attempt.views >= BETTER * best.views:
                 best = attempt
-            if matched.evidence.no_parallax or _complete(best, keyframes):
+            if matched.evidence.no_parallax or best.is_complete(keyframes):
                 break
         return best
 
@@ -631,12 +626,3 @@ class StructureFromMotion(ColmapStage[C]):
         self.measure("track_length_views", model.compute_mean_track_length())
 
         self.measure("focal_length_px", float(np.median(views.intrinsics[:, 0, 0])))
-
-
-def _complete(attempt: Attempt, keyframes: Keyframes) -> bool:
-    """Return whether the model holds nearly all keyframes of the shots that it covers."""
-    if not attempt.models:
-        return False
-    rows = np.array(sorted(attempt.models[0].reg_image_ids())) - 1
-    reached: Array = np.isin(keyframes.shot, np.unique(keyframes.shot[rows]))
-    return len(rows) >= GOOD_SHARE * reached.sum()
