@@ -15,26 +15,20 @@ from pydantic import Field
 
 from pipeline.contract import Array, Context, Keyframes, Views
 from pipeline.errors import later
+from stages.pose._attempts import GOOD_SHARE, Attempt, MatchedKeyframes, Reconstruction
 from stages.pose._calibration.lenses import has_zoomed
-from stages.pose._calibration.right_angles import RIGHT_ANGLE_WARNING
 from stages.pose._calibration.slow_zoom import zooms_slowly
 from stages.pose._calibration.zoom import may_zoom
 from stages.pose._growing.coverage import Coverage
 from stages.pose._growing.doubts import Doubts, LensDoubts, stretch_warning
-from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._growing.place_mapper import SMALL
-from stages.pose._growing.readouts import Readouts, rectified
+from stages.pose._growing.readouts import rectified
 from stages.pose._mapping.adjustment import focal_deviation, loss_scale_px, with_better_intrinsics
 from stages.pose._mapping.agreement import agreement, posed_features
-from stages.pose._mapping.attempts import GOOD_SHARE, Attempt, MatchedKeyframes
 from stages.pose._mapping.baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._mapping.cameras import with_usable_intrinsics
 from stages.pose._mapping.focal_length import (
-    STABILIZED_WARNING,
-    has_evidence,
-    is_straight_estimate,
     keeps_focal_length,
-    rough_focal_warning,
 )
 from stages.pose._mapping.model_arrays import ModelArrays
 from stages.pose._mapping.options import MappingOptions
@@ -45,7 +39,7 @@ from stages.pose._matching.front_end import FrontEnd
 from stages.pose._matching.selection import select
 from stages.pose._places.loops import twins_warning
 from stages.pose._places.splitting import with_largest
-from stages.pose._structure import Reconstruction, StructureFromMotion
+from stages.pose._structure import StructureFromMotion
 
 pycolmap = later("pycolmap")
 
@@ -81,12 +75,6 @@ class OdometryOptions(MappingOptions):
         le=100,
         description="pass the place on each time that its number of keyframes has grown by this "
         "factor; 1: with every new keyframe",
-    )
-    rolling_shutter: bool = Field(
-        True, description="correct a rolling shutter if the images show one"
-    )
-    stabilizer: bool = Field(
-        True, description="correct the shifts of an image stabilizer if the images show one"
     )
     refine: bool = Field(
         False,
@@ -125,19 +113,9 @@ class Odometry(StructureFromMotion[C]):
             # It takes 0.4 s, which would delay the first loop.
             import_module("gtsam.gtsam")
         front_end, features, adaptive = self.tracking()
-        self._models = GrowingModels(
-            front_end=front_end,
-            features=features,
-            adaptive=adaptive,
-            overlap=self.config.overlap,
-            angle_deg=self.config.init_angle_deg,
-            refine_intrinsics=self.config.refine_intrinsics,
-            exact=self.config.growth < EXACT,
-            seed=context.seed,
-            lens=self.config.lens,
-            readouts=Readouts(
-                rolling_shutter=self.config.rolling_shutter, stabilizer=self.config.stabilizer
-            ),
+        exact, readouts = self.config.growth < EXACT, self._new_readouts()
+        self._models = self._growing_models(
+            front_end, features, adaptive=adaptive, exact=exact, readouts=readouts
         )
 
     def process(self, keyframes: Keyframes) -> Views | tuple[Views, ...] | None:
@@ -161,11 +139,7 @@ class Odometry(StructureFromMotion[C]):
         if self._models.twins and not twins:
             self.warn(twins_warning(self._models.twins), lasting=True)
         self.measure("lost_keyframes_count", self._models.lost)
-        readouts = self._models.readouts
-        if rolling := [one.seconds for one in readouts.values() if one.seconds]:
-            self.measure("readout_ms", 1000 * abs(rolling[-1]))
-        if offset_px := self._models.offset_px:
-            self.measure("stabilizer_px", offset_px)
+        self._measure_readouts(self._models)
         if keyframes.growing:
             self._warn_without_place(keyframes)
             return self._views_so_far(keyframes)
@@ -178,7 +152,7 @@ class Odometry(StructureFromMotion[C]):
         views = None if self.config.refine else self._finished(keyframes)
         if views is not None:
             return views
-        return super().process(rectified(keyframes, readouts))
+        return super().process(rectified(keyframes, self._models.readouts))
 
     def _warn_without_place(self, keyframes: Keyframes) -> None:
         """Warn while there are many keyframes and no place, as of a camera that pans on a mount."""
@@ -238,7 +212,8 @@ class Odometry(StructureFromMotion[C]):
     def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
         """Finish the largest place that has grown among some keyframes, without the others."""
         places = [np.isin(keyframes.index, index) for index in self._grown_places]
-        return super()._reconstruct(select(keyframes, with_largest(places, len(keyframes.index))))
+        some = select(keyframes, with_largest(places, len(keyframes.index)))
+        return replace(super()._reconstruct(some), grown=self._models)
 
     def strategies(self, keyframes: Keyframes, *, masked: bool) -> Iterator[Attempt]:
         """Continue the model so far; with `refine`, map once more if it leaves out too much.
@@ -273,15 +248,6 @@ class Odometry(StructureFromMotion[C]):
             if moved.any() and not why_no_motion(select(keyframes, moved)):
                 return ""
         return why_no_motion(keyframes)
-
-    def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
-        """Name an assumed focal length that the images cannot test, or a rough estimate."""
-        assumed = self._models.assumes_focal_length(model)
-        if self._models.offset_px and (assumed or is_straight_estimate(model)):
-            return STABILIZED_WARNING
-        if assumed and not has_evidence(model):
-            return RIGHT_ANGLE_WARNING
-        return super()._focal_warning(model) or rough_focal_warning(model)
 
     def _check(self, topic: str, warning: Callable[[], str]) -> bool:
         """Warn once, and not with each state of the place."""
@@ -333,7 +299,7 @@ class Odometry(StructureFromMotion[C]):
             self._coverage.cover(views.pts_ns)
         due = count >= max(EXAMINED, 2 * self._examined)
         self._examined = count if due else min(count, self._examined)
-        self._warn_of_camera(model, views, keyframes, pixels=due)
+        self._warn_of_camera(model, views, keyframes, self._models, pixels=due)
         return replace(views, growing=True, incremental=True, archived=archived)
 
     def _warn_of_doubts(
@@ -366,6 +332,6 @@ class Odometry(StructureFromMotion[C]):
         self.measure("registered_share", len(views.index) / count)
         self._name_left_out(keyframes, np.isin(keyframes.index, views.index), np.zeros(count, bool))
         self._measure(model, views)
-        self._warn_of_camera(model, views, keyframes)
+        self._warn_of_camera(model, views, keyframes, self._models)
         self._warn_of_prior(model, keyframes)
         return replace(views, incremental=True)

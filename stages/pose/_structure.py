@@ -9,9 +9,10 @@ If the first attempt leaves out more than a twentieth of the keyframes of its sh
 a separate focal length for every keyframe (for a lens that zoomed), then all pairs with twice the
 features. The best attempt is used, the first on a tie.
 
-COLMAP follows neither a fast zoom nor a wide turn on the spot. Where a video with either gives an
-incomplete or doubtful model, its keyframes are added one by one as in a growing place: see
-`_calibration/zoom.py` and `_growing/turns.py`.
+COLMAP follows neither a fast zoom nor a wide turn on the spot, and has no model of a rolling
+shutter or a stabilizer. Where a video gives an incomplete or doubtful model, its keyframes are
+therefore added one by one as in a growing place: see `_calibration/zoom.py`, `_growing/turns.py`
+and `_growing/readouts.py`.
 
 A camera that is static, or only rotates or zooms, is detected before mapping, since COLMAP would
 register it: see `_geometry/static_camera.py` and `_matching/parallax.py`.
@@ -20,7 +21,7 @@ register it: see `_geometry/static_camera.py` and `_matching/parallax.py`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
 from typing import ClassVar, TypeVar
@@ -30,15 +31,17 @@ import numpy as np
 from pipeline.contract import Array, Context, Keyframes, Loss, Views
 from pipeline.contract.places import context_of_place
 from pipeline.errors import PartNotMade, later
+from stages.pose._attempts import Attempt, MatchedKeyframes, Reconstruction
 from stages.pose._calibration.focal_prior import prior_warning
 from stages.pose._calibration.lenses import has_zoomed, zoom_warning
 from stages.pose._calibration.pixel_aspect import aspect_warning
 from stages.pose._calibration.slow_zoom import with_own_focal_lengths, zooms_slowly
 from stages.pose._calibration.zoom import end_of_zoom, may_zoom
+from stages.pose._growing.doubts import open_focal_warning
 from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._growing.readouts import Readouts, with_pixels_of
 from stages.pose._mapping.adjustment import adjust, loss_scale_px
 from stages.pose._mapping.agreement import NEAR, Agreement, agreement, posed_features
-from stages.pose._mapping.attempts import Attempt, MatchedKeyframes
 from stages.pose._mapping.cameras import (
     FOCAL_GUESS,
     FOCAL_GUESSES,
@@ -48,17 +51,15 @@ from stages.pose._mapping.cameras import (
 from stages.pose._mapping.colmap_stage import ColmapStage
 from stages.pose._mapping.fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._mapping.focal_length import (
-    flat_scene_warning,
-    focal_warning,
     is_far_too_long,
     unusual_lens_warning,
-    wide_lens_warning,
 )
 from stages.pose._mapping.mapper import fill_database, map_globally, map_incrementally
 from stages.pose._mapping.options import MappingOptions
 from stages.pose._mapping.planar_ambiguity import better_plane
 from stages.pose._mapping.turn_warning import turn_warning
 from stages.pose._mapping.views import views_from
+from stages.pose._matching.adaptive_features import FILE_FEATURES
 from stages.pose._matching.failure_reasons import (
     left_out,
     listed,
@@ -80,7 +81,7 @@ from stages.pose._places.weak_joins import weak_join_warning
 
 pycolmap = later("pycolmap")
 
-__all__ = ["Reconstruction", "StructureFromMotion"]
+__all__ = ["StructureFromMotion"]
 
 BETTER = 1.1
 """Factor by which a later attempt must pose more keyframes to replace an earlier one."""
@@ -93,45 +94,14 @@ FEW = 12
 C = TypeVar("C", bound=MappingOptions)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Reconstruction:
-    """A place: an adjusted model, and what it was made from."""
-
-    keyframes: Keyframes
-    matched: MatchedKeyframes
-    model: pycolmap.Reconstruction
-    verdict: Agreement
-    unmasked: bool = False
-    """Whether moving objects had to be used as well."""
-    apart: frozenset[int] = frozenset()
-    """Keyframes of other places that matched, and that the model held at first."""
-    twins: tuple[int, int] | None = None
-    """Times of two keyframes that the mapper took for one view, too far apart for a loop, ns."""
-
-    @property
-    def index(self) -> Array:
-        """Source indices of the posed keyframes."""
-        return self.keyframes.index[np.array(sorted(self.model.reg_image_ids())) - 1]
-
-    @property
-    def pairs(self) -> Array:
-        """Source indices of the keyframes of each verified pair of one place, int64 [M, 2]."""
-        ends = [
-            (pair.i, pair.j)
-            for pair in self.matched.pairs
-            if (pair.i in self.apart) == (pair.j in self.apart)
-        ]
-        return self.keyframes.index[np.array(ends, np.int64).reshape(-1, 2)]
-
-
 class StructureFromMotion(ColmapStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
     version = 20
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
-    tracks_turns: ClassVar[bool] = False
-    """Whether a video with a turn on the spot is matched again, with fast SIFT and KLT."""
+    tracks: ClassVar[bool] = False
+    """Whether a video that is mapped in order is matched again, with fast SIFT and KLT."""
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -214,14 +184,13 @@ class StructureFromMotion(ColmapStage[C]):
         if place.twins:
             self.warn(twins_warning(place.twins))
         if verdict.doubtful:
-            why = verdict.reason(place.keyframes.pts_ns)
-            if verdict.bent and not (self.context.grows or place.keyframes.names):
-                why += "; pose.model=odometry corrects a rolling shutter and a stabilizer"
-            self.lost("reliable poses", why)
+            self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
         views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
-        self._warn_of_camera(place.model, views, place.keyframes)
+        self._warn_of_camera(place.model, views, place.keyframes, place.grown)
         self._warn_of_prior(place.model, place.keyframes)
         self._measure(place.model, views)
+        if place.grown:
+            self._measure_readouts(place.grown)
         self.measure("unexplained_by_turn_share", place.matched.evidence.unexplained)
         self.measure("contradicted_matches_share", verdict.contradicted)
         self.measure("held_out_matches_off_share", verdict.held_out_off)
@@ -234,12 +203,13 @@ class StructureFromMotion(ColmapStage[C]):
         model: pycolmap.Reconstruction,
         views: Views,
         keyframes: Keyframes,
+        grown: GrowingModels | None,
         *,
         pixels: bool = True,
     ) -> None:
         """Report an unknown focal length; in a video, zooms, turns, joins, squeezed `pixels`."""
         estimated = keyframes.intrinsics is None and self.config.fov_deg is None
-        if text := self._focal_warning(model) or (estimated and unusual_lens_warning(model)):
+        if text := open_focal_warning(model, grown) or (estimated and unusual_lens_warning(model)):
             # It does not last: a camera that still runs may turn later.
             self.warn(text)
         if keyframes.names:
@@ -250,10 +220,6 @@ class StructureFromMotion(ColmapStage[C]):
             self.warn(text)
         if pixels and keyframes.intrinsics is None:
             self._check("pixels", partial(aspect_warning, model))
-
-    def _focal_warning(self, model: pycolmap.Reconstruction) -> str:
-        """Return the warning about a focal length that the images leave open; else nothing."""
-        return focal_warning(model) or flat_scene_warning(model) or wide_lens_warning(model)
 
     def _warn_of_prior(self, model: pycolmap.Reconstruction, keyframes: Keyframes) -> None:
         """Report a field of view that a finished model contradicts; `adjust` tests intrinsics."""
@@ -271,6 +237,9 @@ class StructureFromMotion(ColmapStage[C]):
     ) -> Reconstruction | None:
         """Return one reconstruction of two that show the same place; None if they do not."""
         some = select(keyframes, np.isin(keyframes.index, [*one.index, *other.index]))
+        for place in (one, other):
+            if place.grown and place.grown.readouts:
+                some = with_pixels_of(some, place.keyframes)
         posed = PosedKeyframes.of(some, [(p.keyframes, p.model) for p in (one, other)])
         features = self.front_end.describe(some, 2 * self.most(len(some.index)), lambda _: None)
         wanted = pairs_to_join(features, posed.second, overlap=self.config.overlap)
@@ -285,7 +254,10 @@ class StructureFromMotion(ColmapStage[C]):
         if verdict.doubtful and not (one.verdict.doubtful or other.verdict.doubtful):
             return None
         matched = MatchedKeyframes(features=features, pairs=pairs, evidence=one.matched.evidence)
-        return Reconstruction(keyframes=some, matched=matched, model=model, verdict=verdict)
+        grown = one.grown or other.grown
+        return Reconstruction(
+            keyframes=some, matched=matched, model=model, verdict=verdict, grown=grown
+        )
 
     def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
         """Estimate the poses of the largest place.
@@ -313,39 +285,35 @@ class StructureFromMotion(ColmapStage[C]):
         ):
             raise PartNotMade(reason if matched.evidence.no_parallax else reason + self.otherwise)
         held = set(best.models[0].reg_image_ids())
-        model, verdict, twins = self._judged(best, keyframes)
-        if not model.num_points3D():
+        place = self._judged(best, best.rectified(keyframes))
+        if not place.model.num_points3D():
             raise PartNotMade(
                 f"no poses of the {len(keyframes.index)} keyframes agree with their images: mask "
                 "what moves with segment.model, or film more of the static scene"
             )
-        return Reconstruction(
-            keyframes=keyframes,
-            matched=matched,
-            model=model,
-            verdict=verdict,
-            unmasked=masked and not best.masked,
-            apart=frozenset(i - 1 for i in held.difference(model.reg_image_ids())),
-            twins=twins,
-        )
+        apart = frozenset(i - 1 for i in held.difference(place.model.reg_image_ids()))
+        return replace(place, unmasked=masked and not best.masked, apart=apart)
 
     def _why_no_motion(self, keyframes: Keyframes) -> str:
         """Return why the camera cannot have moved; empty if it may have."""
         return why_no_motion(keyframes)
 
-    def _judged(
-        self, attempt: Attempt, keyframes: Keyframes
-    ) -> tuple[pycolmap.Reconstruction, Agreement, tuple[int, int] | None]:
+    def _judged(self, attempt: Attempt, keyframes: Keyframes) -> Reconstruction:
         """Adjust a model and compare it with the images; if they disagree, try alternatives.
 
         Returns:
-            The first model that agrees, else that of the given attempt; its comparison; and its
-            `Reconstruction.twins`. Where the path jumped at a loop, that is closed.
+            The first model that agrees, else that of the given attempt. Where the path jumped at a
+            loop, that is closed.
         """
         refines = self._refines_intrinsics(keyframes)
         model, verdict = self._adjusted(attempt, keyframes, refines=refines)
         if verdict.doubtful and self.config.fisheye is None and has_barrel_distortion(model):
             attempt, model, verdict = self._as_fisheye(attempt, keyframes, model, verdict)
+        if verdict.doubtful:
+            attempt, keyframes, model, verdict = self._in_order(attempt, keyframes, model, verdict)
+        place = partial(
+            Reconstruction, keyframes=keyframes, matched=attempt.matched, grown=attempt.grown
+        )
         count, jumped = model.num_points3D(), verdict.jumps
         failed = verdict.doubtful or not count
         # A fast zoom is mapped more exactly in order than it is repaired afterwards.
@@ -354,13 +322,9 @@ class StructureFromMotion(ColmapStage[C]):
             own = replace(attempt, models=[with_own_focal_lengths(model)])
             second = self._adjusted(own, keyframes, refines=True)
             if second[1].resolves(verdict) and not is_far_too_long(second[0]):
-                return *second, None
+                return place(model=second[0], verdict=second[1])
         if failed:
-            in_order = zoomed
-            # An incomplete one was mapped through its turns already.
-            if not zoomed and attempt.is_complete(keyframes):
-                in_order = self._map_turn(attempt, keyframes)
-            first = [(in_order, keyframes, refines)] if in_order else []
+            first = [(zoomed, keyframes, refines)] if zoomed else []
             for other, known, refined in chain(
                 first, self._other_ways(attempt, keyframes, verdict)
             ):
@@ -370,11 +334,9 @@ class StructureFromMotion(ColmapStage[C]):
                     least = max(LEFT_SHARE * count, 1)
                     if second[1].resolves(verdict) and second[0].num_points3D() >= least:
                         (model, verdict), keyframes, refines = second, known, refined
-                        # Its loops are closed already.
-                        jumped &= not other.turned
                         break
         if not jumped or verdict.jumps:
-            return model, verdict, None
+            return place(model=model, verdict=verdict)
         # This model was made without distant matches, some of which may close a loop.
         matched = attempt.matched
         closed, twins = close_open_loops(
@@ -389,7 +351,24 @@ class StructureFromMotion(ColmapStage[C]):
             model, verdict = self._adjusted(
                 replace(attempt, models=[closed]), keyframes, refines=refines
             )
-        return model, verdict, twins
+        return place(model=model, verdict=verdict, twins=twins)
+
+    def _in_order(
+        self,
+        attempt: Attempt,
+        keyframes: Keyframes,
+        model: pycolmap.Reconstruction,
+        verdict: Agreement,
+    ) -> tuple[Attempt, Keyframes, pycolmap.Reconstruction, Agreement]:
+        """Map in order; return that if it fits clearly better, else what was given."""
+        suspect = verdict.bent or verdict.mixed or attempt.enters_turn()
+        other = self._map_in_order(attempt, keyframes) if suspect else None
+        if other and other.rivals(attempt):
+            shown = other.rectified(keyframes)
+            second, judged = self._adjusted(other, shown, refines=self._refines_intrinsics(shown))
+            if judged.resolves(verdict) or judged.straightens(verdict):
+                return other, shown, second, judged
+        return attempt, keyframes, model, verdict
 
     def _as_fisheye(
         self,
@@ -472,42 +451,62 @@ class StructureFromMotion(ColmapStage[C]):
         evidence = partial(parallax_evidence, features=features, size=size, focal_px=None)
         if not end_of_zoom(pairs, features, evidence):
             return None
-        other = self._map_in_order(attempt, keyframes)
-        return other if other.models and has_zoomed(other.models[0]) else None
-
-    def _map_turn(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
-        """Map the keyframes of a video in order, through turns on the spot; None without any."""
-        # A place that has grown was mapped in this way.
-        if self.grows or keyframes.names or attempt.turned or not attempt.enters_turn():
+        models = self._growing_models(self.front_end, self.most(len(keyframes.index)))
+        models.add(keyframes, (features, pairs))
+        if not (models.all and has_zoomed(models.all[0])):
             return None
-        other = self._map_in_order(attempt, keyframes, tracked=self.tracks_turns)
-        return other if other.turned else None
+        return replace(attempt, models=models.all, turned=models.turned)
+
+    def _map_in_order(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
+        """Map a video as a growing place; None unless that finds a turn on the spot or readouts."""
+        if self.grows or keyframes.names or attempt.grown:
+            return None
+        matched, tracked = attempt.matched, self.tracks
+        front_end = None if tracked else self.front_end
+        models = self._growing_models(
+            front_end, FILE_FEATURES, adaptive=tracked, readouts=self._new_readouts()
+        )
+        models.add(keyframes, None if tracked else (matched.features, matched.pairs))
+        if not (models.turned or models.readouts):
+            return None
+        matched = replace(matched, features=models.features, pairs=models.pairs)
+        return replace(
+            attempt, matched=matched, models=models.all, turned=models.turned, grown=models
+        )
 
     def _completed(self, attempt: Attempt, keyframes: Keyframes) -> Attempt:
         """Return a larger attempt if one ends in a turn on the spot; else the same."""
-        other = None if attempt.is_complete(keyframes) else self._map_turn(attempt, keyframes)
+        if attempt.is_complete(keyframes) or not attempt.enters_turn():
+            return attempt
+        other = self._map_in_order(attempt, keyframes)
         return other if other and other.views > attempt.views else attempt
 
-    def _map_in_order(
-        self, attempt: Attempt, keyframes: Keyframes, *, tracked: bool = False
-    ) -> Attempt:
-        """Add the keyframes one by one, with the matches of an attempt or with `tracked` ones."""
-        matched = attempt.matched
-        models = GrowingModels(
-            front_end=None if tracked else self.front_end,
-            features=self.most(len(keyframes.index)),
-            adaptive=tracked,
+    def _growing_models(
+        self,
+        front_end: FrontEnd | None,
+        features: int,
+        *,
+        adaptive: bool = False,
+        exact: bool = True,
+        readouts: Readouts | None = None,
+    ) -> GrowingModels:
+        """Return empty models with the options of this stage."""
+        return GrowingModels(
+            front_end=front_end,
+            features=features,
+            adaptive=adaptive,
             overlap=self.config.overlap,
             angle_deg=self.config.init_angle_deg,
-            refine_intrinsics=self._refines_intrinsics(keyframes),
-            exact=True,
+            refine_intrinsics=self.config.refine_intrinsics,
+            exact=exact,
             seed=self.context.seed,
             lens=self.config.lens,
+            readouts=readouts,
         )
-        models.add(keyframes, None if tracked else (matched.features, matched.pairs))
-        if tracked:
-            matched = replace(matched, features=models.features, pairs=models.pairs)
-        return replace(attempt, matched=matched, models=models.all, turned=models.turned)
+
+    def _new_readouts(self) -> Readouts:
+        config = self.config
+        return Readouts(rolling_shutter=config.rolling_shutter, stabilizer=config.stabilizer)
 
     def _map_again(
         self, keyframes: Keyframes, matched: MatchedKeyframes, *, refines: bool, parallax: float
@@ -626,3 +625,9 @@ class StructureFromMotion(ColmapStage[C]):
         self.measure("track_length_views", model.compute_mean_track_length())
 
         self.measure("focal_length_px", float(np.median(views.intrinsics[:, 0, 0])))
+
+    def _measure_readouts(self, models: GrowingModels) -> None:
+        if rolling := [one.seconds for one in models.readouts.values() if one.seconds]:
+            self.measure("readout_ms", 1000 * abs(rolling[-1]))
+        if offset_px := models.offset_px:
+            self.measure("stabilizer_px", offset_px)

@@ -38,7 +38,7 @@ class Model(StructureFromMotion[Config]):
     """Structure from motion on SIFT features."""
 
     otherwise = ", or try pose.model=learned"
-    tracks_turns = True
+    tracks = True
 
     def most(self, keyframes: int) -> int:
         """Return the number of features per keyframe in the first attempt."""

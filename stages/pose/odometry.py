@@ -11,14 +11,11 @@ keyframes that are kept: for cameras, and for videos that are too long for `pose
 from __future__ import annotations
 
 from stages.pose import colmap
+from stages.pose._matching.adaptive_features import FILE_FEATURES, LIVE_FEATURES
 from stages.pose._matching.fast_sift import compile_kernels
 from stages.pose._odometry import EXACT, Odometry, OdometryOptions
 
 __all__ = ["Config", "Model"]
-
-FEATURES, MORE_FEATURES = 550, 700
-"""Number of features per keyframe with a `growth` near 1, and otherwise. Measured on ten rendered
-films with 500 and with 600: trajectory errors of at most 0.024 % of the path."""
 
 
 class Config(OdometryOptions, colmap.Config):
@@ -38,5 +35,5 @@ class Model(Odometry[Config], colmap.Model):
 
     def tracking(self) -> tuple[None, int, bool]:
         """Return fast SIFT, with fewer features if every state is passed on."""
-        unset = FEATURES if self.config.growth < EXACT else MORE_FEATURES
+        unset = LIVE_FEATURES if self.config.growth < EXACT else FILE_FEATURES
         return None, self.config.features or unset, self.config.features is None

@@ -7,7 +7,7 @@ selected one, or after `1 / min_fps`. Memory is bounded by a few frames.
 Photographs may be any time apart: only motion counts between them, and there are no cuts. If there
 are few, all are selected.
 
-Where a place grows from a video, clips also hold previews of the frames around the selected ones.
+Clips of a video also hold previews of the frames around the selected ones, for its rolling shutter.
 These show how a rolling shutter has bent them.
 """
 
@@ -163,7 +163,7 @@ class Model(Stage[Config]):
     """Sampler by motion, time and sharpness, with shot detection."""
 
     isolated = True
-    version = 4
+    version = 5
 
     def open(self, context: Context) -> None:
         """Limit OpenCV to the allowed number of threads."""
@@ -241,7 +241,7 @@ class Model(Stage[Config]):
         )
 
     def _new_selection(self, reader: Reader) -> SelectionState:
-        wanted = self.context.grows and reader.probe.kind != "images"
+        wanted = reader.probe.kind != "images"
         return SelectionState(recent=deque(maxlen=RECENT if wanted else 0))
 
     def _resume(self, cursor: Cursor, state: dict[str, Any]) -> list[SelectedFrame]:

@@ -118,10 +118,8 @@ def read(
     return stage.process(Source(uri=str(path), shown=Path(path).name, name="clip"))
 
 
-def sample(
-    reader: Reader, model: str, *, seed: int = 0, grows: bool = False, **options: Any
-) -> list[Any]:
+def sample(reader: Reader, model: str, *, seed: int = 0, **options: Any) -> list[Any]:
     """Take all clips of a reader."""
     stage = find("sample", model)(options_of("sample", model)(**options))
-    stage.open(Context(seed=seed, grows=grows))
+    stage.open(Context(seed=seed))
     return list(stage.process(reader))

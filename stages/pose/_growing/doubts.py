@@ -11,16 +11,27 @@ import numpy as np
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._calibration.focal_prior import prior_warning
+from stages.pose._calibration.right_angles import RIGHT_ANGLE_WARNING
 from stages.pose._calibration.slow_zoom import zooms_slowly
 from stages.pose._calibration.zoom import may_zoom
+from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._mapping.agreement import agreement, posed_features
-from stages.pose._mapping.focal_length import keeps_focal_length
+from stages.pose._mapping.focal_length import (
+    STABILIZED_WARNING,
+    flat_scene_warning,
+    focal_warning,
+    has_evidence,
+    is_straight_estimate,
+    keeps_focal_length,
+    rough_focal_warning,
+    wide_lens_warning,
+)
 from stages.pose._mapping.model_arrays import ModelArrays
 from stages.pose._matching.pairs import Pair
 
 pycolmap = later("pycolmap")
 
-__all__ = ["Doubts", "LensDoubts", "stretch_warning"]
+__all__ = ["Doubts", "LensDoubts", "open_focal_warning", "stretch_warning"]
 
 LEAST_IMAGES = 8
 """Number of images from which a model is examined. Before, its focal length still changes."""
@@ -38,6 +49,20 @@ SLOW_ZOOM = (
     "the camera zooms too slowly to be followed while it moves, so lengths can be some percent "
     "off; keep its zoom fixed"
 )
+
+
+def open_focal_warning(model: pycolmap.Reconstruction, grown: GrowingModels | None) -> str:
+    """Return the warning about a focal length that the images leave open; else nothing.
+
+    If the model has `grown` in order, its focal length may also be assumed, or a rough estimate.
+    """
+    assumed = grown is not None and grown.assumes_focal_length(model)
+    if grown and grown.offset_px and (assumed or is_straight_estimate(model)):
+        return STABILIZED_WARNING
+    if assumed and not has_evidence(model):
+        return RIGHT_ANGLE_WARNING
+    text = focal_warning(model) or flat_scene_warning(model) or wide_lens_warning(model)
+    return text or (rough_focal_warning(model) if grown else "")
 
 
 def stretch_warning(

@@ -32,7 +32,7 @@ from stages.pose._matching.features import Features
 
 pycolmap = later("pycolmap")
 
-__all__ = ["Readouts", "move_keypoints", "rectified"]
+__all__ = ["Readouts", "move_keypoints", "rectified", "with_pixels_of"]
 
 FEWEST, MOST = 4, 24
 """Numbers of images from which the readouts are examined, and of the newest ones that are used."""
@@ -50,6 +50,8 @@ CLEARLY = 0.25
 """The first share while the duration of the readout still changes."""
 SETTLED_PX = 0.1
 """Change of an offset below which it stays: its image would be resampled again."""
+RECTIFIED = RESAMPLED | {"invalid": Resampling.mask}
+"""Fields of keyframes that a readout changes, and how."""
 
 
 class Readouts:
@@ -215,14 +217,27 @@ def rectified(keyframes: Keyframes, readouts: Mapping[int, Readout]) -> Keyframe
     """Return keyframes that are corrected by their readouts; their lens stays."""
     if not readouts:
         return keyframes
-    resampled = RESAMPLED | {"invalid": Resampling.mask}
-    fields = {name: getattr(keyframes, name) for name in resampled}
-    fields = {name: values.copy() for name, values in fields.items() if values is not None}
+    fields = _pixels(keyframes)
     for image_id, readout in readouts.items():
         resampling = Resampling(None).through(readout)
         for name, values in fields.items():
-            values[image_id - 1] = resampled[name](resampling, values[image_id - 1])
+            values[image_id - 1] = RECTIFIED[name](resampling, values[image_id - 1])
     return replace(keyframes, **fields, velocity=None)
+
+
+def with_pixels_of(keyframes: Keyframes, corrected: Keyframes) -> Keyframes:
+    """Return keyframes in which those that were `rectified` elsewhere have these pixels."""
+    _, rows, theirs = np.intersect1d(keyframes.index, corrected.index, return_indices=True)
+    fields = _pixels(keyframes)
+    for name, values in fields.items():
+        values[rows] = getattr(corrected, name)[theirs]
+    return replace(keyframes, **fields, velocity=None)
+
+
+def _pixels(keyframes: Keyframes) -> dict[str, Any]:
+    """Return copies of the `RECTIFIED` fields that keyframes have."""
+    fields = {name: getattr(keyframes, name) for name in RECTIFIED}
+    return {name: values.copy() for name, values in fields.items() if values is not None}
 
 
 def _explained_by_offsets(fit: ReadoutFit, shifted: list[int], *, rolls: bool) -> float:

@@ -36,6 +36,12 @@ class MappingOptions(Options):
         "camera; if not set, tried where the images contradict an ordinary lens; unused if the "
         "source has intrinsics",
     )
+    rolling_shutter: bool = Field(
+        True, description="correct a rolling shutter if the images show one"
+    )
+    stabilizer: bool = Field(
+        True, description="correct the shifts of an image stabilizer if the images show one"
+    )
 
     @property
     def lens(self) -> LensPrior:

@@ -430,7 +430,7 @@ def test_poses_depth_and_surface_of_a_camera_are_made_side_by_side(
 def test_all_stages_know_whether_the_place_grows_with_either_runner_and_on_resume(
     grows: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The sampler then measures what corrects a rolling shutter, and depth adds the ground."""
+    """Keyframes are then passed on early, and depth adds the ground."""
     opened, begin = set[tuple[str, bool]](), stage.Stage.open
 
     def record(self: Any, context: Any) -> None:

@@ -117,16 +117,12 @@ def test_cuts_part_the_shots_and_their_last_frames_are_kept() -> None:
         assert spans == {clip.shot}
 
 
-def test_for_a_growing_place_the_same_frames_come_with_those_around_them() -> None:
+def test_the_frames_of_a_video_come_with_those_around_them() -> None:
     pictures = pan(scene(4), 25, 2) + pan(scene(5), 25, 1) + pan(scene(6), 25, 14)
     for i in range(0, 50, 3):
         # An earlier, sharper frame is selected then.
         pictures[i : i + 2] = [cv2.GaussianBlur(one, (0, 0), 2) for one in pictures[i : i + 2]]
-    plain = sample(Film(pictures, fps=25), "adaptive")
-    clips = sample(Film(pictures, fps=25), "adaptive", grows=True)
-    assert all(clip.adjacent is None for clip in plain)
-    assert [clip.clip for clip in clips] == [clip.clip for clip in plain]
-    assert taken(clips) == taken(plain)
+    clips = sample(Film(pictures, fps=25), "adaptive")
     for clip in clips:
         first = 25 * clip.shot
         around = np.clip(clip.index[:, None] + [-1, 1], first, first + 24)
@@ -147,7 +143,7 @@ def test_copies_of_frames_are_not_selected_and_show_no_image_motion(kind: str) -
     source = COPIES[kind]
     original, noise = pan(scene(4), 50, 6), np.random.default_rng(0)
     pictures = [original[i] ^ (noise.random(original[i].shape) < 0.1) for i in source]
-    clips = sample(Film(pictures, fps=25), "adaptive", grows=True, min_fps=7, motion=0.5)
+    clips = sample(Film(pictures, fps=25), "adaptive", min_fps=7, motion=0.5)
     index = np.concatenate([clip.index for clip in clips])[1:-1]
     assert len(index) >= 10
     assert (source[index] > source[index - 1]).all()
@@ -160,7 +156,7 @@ def test_copies_of_frames_are_not_selected_and_show_no_image_motion(kind: str) -
 
 def test_a_slow_source_keeps_its_copies_for_a_growing_place() -> None:
     pictures = [one for one in pan(scene(2), 6, 30) for _ in range(2)]
-    assert taken(sample(Film(pictures, fps=1), "adaptive", grows=True)) == list(range(12))
+    assert taken(sample(Film(pictures, fps=1), "adaptive")) == list(range(12))
 
 
 STEPS_MS = {
@@ -177,7 +173,7 @@ def test_timestamps_that_jitter_are_not_taken_for_the_times_of_exposure(kind: st
     steps_ms, believed = STEPS_MS[kind]
     film = Film(pan(scene(4), 70, 2))
     film.pts_ns[1:] = np.cumsum(steps_ms * 1e6)
-    clips = sample(film, "adaptive", grows=True)
+    clips = sample(film, "adaptive")
     index = np.concatenate([clip.index for clip in clips])
     found = np.concatenate([clip.adjacent_ns for clip in clips if clip.adjacent_ns is not None])
     settled = (index > 30) & (index < 69)

@@ -1,4 +1,4 @@
-"""The result of one way to map keyframes, and the matches that it was made from."""
+"""Intermediate results of structure from motion: matches, attempts to map them, and a place."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ import numpy as np
 
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
+from stages.pose._growing.growing_models import GrowingModels
+from stages.pose._growing.readouts import rectified
+from stages.pose._mapping.agreement import Agreement
 from stages.pose._mapping.baselines import turns_on_the_spot
 from stages.pose._matching.features import Features
 from stages.pose._matching.pairs import Pair
@@ -15,7 +18,7 @@ from stages.pose._matching.parallax import ParallaxEvidence
 
 pycolmap = later("pycolmap")
 
-__all__ = ["GOOD_SHARE", "Attempt", "MatchedKeyframes"]
+__all__ = ["GOOD_SHARE", "Attempt", "MatchedKeyframes", "Reconstruction"]
 
 GOOD_SHARE = 0.95
 """Share of the keyframes of a model's shots below which another attempt is made."""
@@ -40,6 +43,8 @@ class Attempt:
     """Whether masked pixels were left out."""
     turned: bool = False
     """Whether its poses need points with little parallax, see `_growing/turns.py`."""
+    grown: GrowingModels | None = None
+    """What made it in order, with the readouts by which its features are corrected."""
 
     @property
     def views(self) -> int:
@@ -51,6 +56,10 @@ class Attempt:
     def rivals(self, first: Attempt) -> bool:
         """Return whether it has a model of nearly as many keyframes as a first attempt."""
         return self.views >= max(GOOD_SHARE * first.views, 1)
+
+    def rectified(self, keyframes: Keyframes) -> Keyframes:
+        """Return the keyframes that it was made from, corrected as its features are."""
+        return rectified(keyframes, self.grown.readouts) if self.grown else keyframes
 
     def is_complete(self, keyframes: Keyframes) -> bool:
         """Return whether its largest model holds nearly all keyframes of the shots it covers."""
@@ -64,3 +73,36 @@ class Attempt:
         """Return whether the camera of any model turns on the spot."""
         models = [model for model in self.models if model.num_reg_images() > 1]
         return any(turns_on_the_spot(one, i) for one in models for i in one.reg_image_ids())
+
+
+@dataclass(frozen=True, kw_only=True)
+class Reconstruction:
+    """A place: an adjusted model, and what it was made from."""
+
+    keyframes: Keyframes
+    matched: MatchedKeyframes
+    model: pycolmap.Reconstruction
+    verdict: Agreement
+    unmasked: bool = False
+    """Whether moving objects had to be used as well."""
+    apart: frozenset[int] = frozenset()
+    """Keyframes of other places that matched, and that the model held at first."""
+    twins: tuple[int, int] | None = None
+    """Times of two keyframes that the mapper took for one view, too far apart for a loop, ns."""
+    grown: GrowingModels | None = None
+    """See `Attempt.grown`."""
+
+    @property
+    def index(self) -> Array:
+        """Source indices of the posed keyframes."""
+        return self.keyframes.index[np.array(sorted(self.model.reg_image_ids())) - 1]
+
+    @property
+    def pairs(self) -> Array:
+        """Source indices of the keyframes of each verified pair of one place, int64 [M, 2]."""
+        ends = [
+            (pair.i, pair.j)
+            for pair in self.matched.pairs
+            if (pair.i in self.apart) == (pair.j in self.apart)
+        ]
+        return self.keyframes.index[np.array(ends, np.int64).reshape(-1, 2)]
