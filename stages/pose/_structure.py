@@ -361,11 +361,15 @@ class StructureFromMotion(ColmapStage[C]):
         verdict: Agreement,
     ) -> tuple[Attempt, Keyframes, pycolmap.Reconstruction, Agreement]:
         """Map in order; return that if it fits clearly better, else what was given."""
-        suspect = verdict.bent or verdict.mixed or attempt.enters_turn()
-        other = self._map_in_order(attempt, keyframes) if suspect else None
+        refines = self._refines_intrinsics(keyframes)
+        # These tests take a hundredth of the time of mapping.
+        helps = self._may_map_in_order(attempt, keyframes) and (
+            attempt.enters_turn() or self._new_readouts().show_in(model, keyframes, focal=refines)
+        )
+        other = self._map_in_order(attempt, keyframes) if helps else None
         if other and other.rivals(attempt):
             shown = other.rectified(keyframes)
-            second, judged = self._adjusted(other, shown, refines=self._refines_intrinsics(shown))
+            second, judged = self._adjusted(other, shown, refines=refines)
             if judged.resolves(verdict) or judged.straightens(verdict):
                 return other, shown, second, judged
         return attempt, keyframes, model, verdict
@@ -457,10 +461,12 @@ class StructureFromMotion(ColmapStage[C]):
             return None
         return replace(attempt, models=models.all, turned=models.turned)
 
+    def _may_map_in_order(self, attempt: Attempt, keyframes: Keyframes) -> bool:
+        """Return whether an attempt is of a video, and was not made in order already."""
+        return not (self.grows or keyframes.names or attempt.grown)
+
     def _map_in_order(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
         """Map a video as a growing place; None unless that finds a turn on the spot or readouts."""
-        if self.grows or keyframes.names or attempt.grown:
-            return None
         matched, tracked = attempt.matched, self.tracks
         front_end = None if tracked else self.front_end
         models = self._growing_models(
@@ -476,9 +482,9 @@ class StructureFromMotion(ColmapStage[C]):
 
     def _completed(self, attempt: Attempt, keyframes: Keyframes) -> Attempt:
         """Return a larger attempt if one ends in a turn on the spot; else the same."""
-        if attempt.is_complete(keyframes) or not attempt.enters_turn():
+        if attempt.is_complete(keyframes) or not self._may_map_in_order(attempt, keyframes):
             return attempt
-        other = self._map_in_order(attempt, keyframes)
+        other = self._map_in_order(attempt, keyframes) if attempt.enters_turn() else None
         return other if other and other.views > attempt.views else attempt
 
     def _growing_models(

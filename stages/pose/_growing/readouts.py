@@ -23,6 +23,7 @@ from stages.pose._calibration.readout_fit import ReadoutFit, ReadoutStep
 from stages.pose._calibration.right_angles import contradicts_wide_lens
 from stages.pose._calibration.rolling_shutter import RollingShutter
 from stages.pose._growing.place_model import PlaceModel
+from stages.pose._mapping.adjustment import loss_scale_px
 from stages.pose._mapping.focal_length import determines_focal_length
 from stages.pose._mapping.mapper import GROWN
 from stages.pose._mapping.readout import NO_OFFSET, Readout
@@ -143,6 +144,15 @@ class Readouts:
         # The next step finds them, from a model whose focal length no longer hides them.
         self._offsets[int(keyframes.index[ids[-1] - 1])] = NO_OFFSET
         return True
+
+    def show_in(self, model: pycolmap.Reconstruction, keyframes: Keyframes, *, focal: bool) -> bool:
+        """Return whether `improve` finds any in an adjusted model that was made without them."""
+        if not model.num_points3D():
+            return False
+        place = PlaceModel(model, 0, loss_scale_px=loss_scale_px(model))
+        return self.due(place, keyframes, again=True) and self.improve(
+            place, keyframes, focal=focal
+        )
 
     def follow(self, place: PlaceModel, keyframes: Keyframes, row: int) -> bool:
         """Estimate the offsets around a new keyframe; return whether any has changed."""
