@@ -150,9 +150,8 @@ class Readouts:
         if not model.num_points3D():
             return False
         place = PlaceModel(model, 0, loss_scale_px=loss_scale_px(model))
-        return self.due(place, keyframes, again=True) and self.improve(
-            place, keyframes, focal=focal
-        )
+        due = self.due(place, keyframes, again=True)
+        return due and self.improve(place, keyframes, focal=focal)
 
     def follow(self, place: PlaceModel, keyframes: Keyframes, row: int) -> bool:
         """Estimate the offsets around a new keyframe; return whether any has changed."""

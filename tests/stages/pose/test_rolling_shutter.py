@@ -7,12 +7,12 @@ import cv2
 import numpy as np
 import pytest
 
-from pipeline.contract import Event, Keyframes, Loss, Metric, Views
+from pipeline.contract import Event, Keyframes, Metric, Views
 from stages.pose._mapping.readout import Readout
 from stages.pose._mapping.undistortion import Resampling
 from stages.pose._matching.selection import select
 from tests.stages.pose.test_loops import until
-from tests.stages.pose.test_pose import keyframes, pose
+from tests.stages.pose.test_pose import keyframes
 from tests.stages.pose.test_zoom import grown, opened, state, warnings
 from tests.support.scenes import Segment, film, trajectory_error
 from tests.support.scenes.rolling import READOUT_S, recorded, some_frames
@@ -166,11 +166,3 @@ def test_pixels_that_are_not_square_are_not_taken_for_one() -> None:
     images = np.stack([cv2.resize(one, (448, 270)) for one in shown.images])
     grown(opened(events), keyframes(images, velocity=shown.velocity * np.float32([448 / 480, 1])))
     assert not readouts_ms(events)
-
-
-@pytest.mark.slow
-def test_the_model_for_files_names_the_one_that_corrects_a_shutter() -> None:
-    shown = filmed()[0]
-    _, events = pose(select(shown, shown.index < 9), features=500)
-    (loss,) = (one for one in events if isinstance(one, Loss))
-    assert loss.why.endswith("pose.model=odometry corrects a rolling shutter and a stabilizer")

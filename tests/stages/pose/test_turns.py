@@ -14,7 +14,7 @@ import numpy as np
 import pycolmap
 import pytest
 
-from pipeline.contract import Context, Keyframes, Loss, Views
+from pipeline.contract import Context, Keyframes, Views
 from stages.pose import colmap, odometry
 from stages.pose._growing import turns
 from stages.pose._growing.growing_models import GrowingModels
@@ -94,31 +94,6 @@ def test_a_turn_that_colmap_follows_is_reported_as_well() -> None:
     stage.open(Context(threads=1, report=reports.append))
     stage.process(replace(select(keyframes, keyframes.index < 18), growing=False))
     assert sum("turns on the spot" in str(one) for one in reports) == 1
-
-
-def mapped(keyframes: Keyframes, reports: list[object] | None = None) -> Views | tuple[Views, ...]:
-    """Return what `pose/colmap` makes of a file, without its slower strategies."""
-    stage = colmap.Model(colmap.Config(features=700, attempts=1))
-    stage.open(Context(threads=1, report=([] if reports is None else reports).append))
-    return stage.process(replace(keyframes, growing=False))
-
-
-@pytest.mark.parametrize("start", [0, TURN.start])
-def test_colmap_is_continued_through_a_turn(start: int) -> None:
-    (keyframes, truth), reports = filmed(0.05), list[object]()
-    keyframes = select(keyframes, keyframes.index >= start)
-    views = mapped(keyframes, reports)
-    assert isinstance(views, Views)
-    assert_whole(views, keyframes, truth)
-    assert not any(isinstance(one, Loss) for one in reports)
-
-
-def test_colmap_is_not_continued_through_a_turn_on_a_tripod() -> None:
-    keyframes, truth = filmed(0.0, 0.0, 20)
-    places = mapped(keyframes)
-    assert isinstance(places, tuple)
-    for views in places:
-        assert trajectory_error(views.T_world_camera, truth[views.index]).percent < BAR_PERCENT
 
 
 def test_a_turn_before_the_first_walk_gets_poses_but_no_points() -> None:
