@@ -53,6 +53,11 @@ class Attempt:
             return 0
         return self.models[0].num_reg_images()
 
+    @property
+    def corrected(self) -> bool:
+        """Whether a rolling shutter or a stabilizer was found and corrected."""
+        return bool(self.grown and self.grown.readouts)
+
     def rivals(self, first: Attempt) -> bool:
         """Return whether it has a model of nearly as many keyframes as a first attempt."""
         return self.views >= max(GOOD_SHARE * first.views, 1)

@@ -32,12 +32,9 @@ from pipeline.contract import Array, Context, Keyframes, Loss, Views
 from pipeline.contract.places import context_of_place
 from pipeline.errors import PartNotMade, later
 from stages.pose._attempts import Attempt, MatchedKeyframes, Reconstruction
-from stages.pose._calibration.focal_prior import prior_warning
-from stages.pose._calibration.lenses import has_zoomed, zoom_warning
-from stages.pose._calibration.pixel_aspect import aspect_warning
+from stages.pose._calibration.lenses import has_zoomed
 from stages.pose._calibration.slow_zoom import with_own_focal_lengths, zooms_slowly
 from stages.pose._calibration.zoom import end_of_zoom, may_zoom
-from stages.pose._growing.doubts import open_focal_warning
 from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._growing.readouts import Readouts, with_pixels_of
 from stages.pose._mapping.adjustment import adjust, loss_scale_px
@@ -48,20 +45,15 @@ from stages.pose._mapping.cameras import (
     cameras_for,
     with_usable_intrinsics,
 )
-from stages.pose._mapping.colmap_stage import ColmapStage
 from stages.pose._mapping.fisheye import has_barrel_distortion, replaces_ordinary
 from stages.pose._mapping.focal_length import (
     is_far_too_long,
-    unusual_lens_warning,
 )
 from stages.pose._mapping.mapper import fill_database, map_globally, map_incrementally
 from stages.pose._mapping.options import MappingOptions
 from stages.pose._mapping.planar_ambiguity import better_plane
-from stages.pose._mapping.turn_warning import turn_warning
-from stages.pose._mapping.views import views_from
 from stages.pose._matching.adaptive_features import FILE_FEATURES
 from stages.pose._matching.failure_reasons import (
-    left_out,
     listed,
     why_no_model,
     why_no_motion,
@@ -73,11 +65,10 @@ from stages.pose._matching.parallax import ParallaxEvidence, parallax_evidence
 from stages.pose._matching.patch_alignment import compile_kernels
 from stages.pose._matching.selection import select
 from stages.pose._places.joining import PosedKeyframes, joined_model, pairs_to_join
-from stages.pose._places.loops import twins_warning
 from stages.pose._places.open_loops import close_open_loops
 from stages.pose._places.same_place import keep_one_place
 from stages.pose._places.splitting import join_places, reconstruct_places
-from stages.pose._places.weak_joins import weak_join_warning
+from stages.pose._reporting import ReportingStage
 
 pycolmap = later("pycolmap")
 
@@ -85,6 +76,9 @@ __all__ = ["StructureFromMotion"]
 
 BETTER = 1.1
 """Factor by which a later attempt must pose more keyframes to replace an earlier one."""
+CORRECTED_SHARE = 0.8
+"""Share of the keyframes of an incomplete model that one with corrected readouts must have to
+replace it. Where a turn splits both, COLMAP's goes a few keyframes farther."""
 LEFT_SHARE = 0.5
 """Share of the points of the first model that another one must have to replace it."""
 FEW = 12
@@ -94,7 +88,7 @@ FEW = 12
 C = TypeVar("C", bound=MappingOptions)
 
 
-class StructureFromMotion(ColmapStage[C]):
+class StructureFromMotion(ReportingStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
     version = 20
@@ -161,77 +155,6 @@ class StructureFromMotion(ColmapStage[C]):
         """Return the source indices of all pairs of keyframes known to match, int64 [M, 2]."""
         return np.concatenate([place.pairs for place in places])
 
-    def _name_left_out(self, keyframes: Keyframes, posed: Array, named: Array) -> None:
-        """Report keyframes without a pose: those of a video by time, files that are not yet named.
-
-        A video has other frames beside them; each file was given on purpose.
-        """
-        if not keyframes.names:
-            if text := left_out(keyframes, keyframes.index[posed]):
-                self.warn(text)
-            return
-        for row in np.flatnonzero(~posed & ~named):
-            self.lost(f"image {keyframes.names[row]}", "no pose: too few matches with the others")
-
-    def _views(self, place: Reconstruction) -> Views:
-        """Return the posed keyframes of a place, and report how good they are."""
-        verdict = place.verdict
-        if place.unmasked:
-            self.warn(
-                "what is left of the pictures without the things that move is too little for the "
-                "poses: they come from the whole pictures"
-            )
-        if place.twins:
-            self.warn(twins_warning(place.twins))
-        if verdict.doubtful:
-            self.lost("reliable poses", verdict.reason(place.keyframes.pts_ns))
-        views = views_from(place.model, place.keyframes, scale="arbitrary", normalize=True)
-        self._warn_of_camera(place.model, views, place.keyframes, place.grown)
-        self._warn_of_prior(place.model, place.keyframes)
-        self._measure(place.model, views)
-        if place.grown:
-            self._measure_readouts(place.grown)
-        self.measure("unexplained_by_turn_share", place.matched.evidence.unexplained)
-        self.measure("contradicted_matches_share", verdict.contradicted)
-        self.measure("held_out_matches_off_share", verdict.held_out_off)
-        self.measure("common_residual_px", verdict.bent_px)
-        self.measure("median_residual_px", verdict.error_px)
-        return views
-
-    def _warn_of_camera(
-        self,
-        model: pycolmap.Reconstruction,
-        views: Views,
-        keyframes: Keyframes,
-        grown: GrowingModels | None,
-        *,
-        pixels: bool = True,
-    ) -> None:
-        """Report an unknown focal length; in a video, zooms, turns, joins, squeezed `pixels`."""
-        estimated = keyframes.intrinsics is None and self.config.fov_deg is None
-        if text := open_focal_warning(model, grown) or (estimated and unusual_lens_warning(model)):
-            # It does not last: a camera that still runs may turn later.
-            self.warn(text)
-        if keyframes.names:
-            return
-        self._check("zoom", partial(zoom_warning, model, keyframes.shot))
-        self._check("turn", partial(turn_warning, views))
-        if text := weak_join_warning(views, keyframes):
-            self.warn(text)
-        if pixels and keyframes.intrinsics is None:
-            self._check("pixels", partial(aspect_warning, model))
-
-    def _warn_of_prior(self, model: pycolmap.Reconstruction, keyframes: Keyframes) -> None:
-        """Report a field of view that a finished model contradicts; `adjust` tests intrinsics."""
-        if keyframes.intrinsics is None and (text := prior_warning(model)):
-            self.warn(text)
-
-    def _check(self, topic: str, warning: Callable[[], str]) -> bool:
-        """Give the warning on a topic, unless it is empty; return whether it was given."""
-        if text := warning():
-            self.warn(text, lasting=True)
-        return bool(text)
-
     def _joined(
         self, keyframes: Keyframes, one: Reconstruction, other: Reconstruction
     ) -> Reconstruction | None:
@@ -276,7 +199,12 @@ class StructureFromMotion(ColmapStage[C]):
                 best = self._completed(attempt, keyframes)
             elif attempt.views >= BETTER * best.views:
                 best = attempt
-            if attempt.matched.evidence.no_parallax or best.is_complete(keyframes):
+            # Further strategies lack that correction.
+            if (
+                best.corrected
+                or attempt.matched.evidence.no_parallax
+                or best.is_complete(keyframes)
+            ):
                 break
         assert best is not None
         matched = best.matched
@@ -481,10 +409,12 @@ class StructureFromMotion(ColmapStage[C]):
         )
 
     def _completed(self, attempt: Attempt, keyframes: Keyframes) -> Attempt:
-        """Return a larger attempt if one ends in a turn on the spot; else the same."""
+        """Return a larger or corrected attempt if one ends in a turn on the spot; else the same."""
         if attempt.is_complete(keyframes) or not self._may_map_in_order(attempt, keyframes):
             return attempt
         other = self._map_in_order(attempt, keyframes) if attempt.enters_turn() else None
+        if other and other.corrected and other.views >= CORRECTED_SHARE * attempt.views:
+            return other
         return other if other and other.views > attempt.views else attempt
 
     def _growing_models(
@@ -624,16 +554,3 @@ class StructureFromMotion(ColmapStage[C]):
             self.progress(min(done, total), total)
 
         return tick
-
-    def _measure(self, model: pycolmap.Reconstruction, views: Views) -> None:
-        self.measure("reprojection_error_px", model.compute_mean_reprojection_error())
-        self.measure("points_count", len(views.points))
-        self.measure("track_length_views", model.compute_mean_track_length())
-
-        self.measure("focal_length_px", float(np.median(views.intrinsics[:, 0, 0])))
-
-    def _measure_readouts(self, models: GrowingModels) -> None:
-        if rolling := [one.seconds for one in models.readouts.values() if one.seconds]:
-            self.measure("readout_ms", 1000 * abs(rolling[-1]))
-        if offset_px := models.offset_px:
-            self.measure("stabilizer_px", offset_px)

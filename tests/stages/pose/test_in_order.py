@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from benchmarks import walks
 from pipeline.contract import Context, Event, Keyframes, Loss, Views
 from stages.pose import colmap
 from stages.pose._growing.growing_models import GrowingModels
@@ -21,7 +22,7 @@ from tests.stages.pose import test_turns as turns
 from tests.stages.pose.test_pose import pose
 from tests.stages.pose.test_zoom import warnings
 from tests.support.scenes import Segment, encode, film
-from tests.support.scenes.rolling import READOUT_S, rolling
+from tests.support.scenes.rolling import READOUT_S, rolling, unsteady
 from tests.support.scenes.staged import staged
 
 pytestmark = pytest.mark.slow
@@ -69,6 +70,15 @@ def test_a_stabilizer_is_corrected() -> None:
     stabilizer.assert_corrected(views, truth)
     assert stabilizer.offsets_px(events)
     assert not losses(events) + warnings(events)
+
+
+def test_both_places_are_corrected_where_a_stabilizer_hides_the_motion_in_a_turn() -> None:
+    whole = unsteady(walks.KINDS["walk, look around, walk"](22), walks.STABILIZED_TREMOR, 27)
+    keyframes, truth = walks.keyframes_of(whole, stabilized=True)
+    places, events = mapped(keyframes)
+    assert sum(len(views.index) for views in places) == len(keyframes.index)
+    assert max(shutter.error_percent(views, truth) for views in places) < 2 * turns.BAR_PERCENT
+    assert not losses(events)
 
 
 def test_the_focal_length_of_a_straight_way_with_a_stabilizer_is_reported_as_open() -> None:
