@@ -291,6 +291,8 @@ class Model(Stage[Config]):
             # The image motion at a copy is not known: the next frame may be one or two later.
             if not copied:
                 self._weigh(preview, matcher, selection, shortest_ns)
+            elif selection.near and self._is_due(preview, selection.recent[-2], selection):
+                _take_sharpest(selection)
             yield from selection.due()
         _close(selection, shortest_ns)
         while selection.ready:
@@ -305,23 +307,35 @@ class Model(Stage[Config]):
             selection.ready.append((preview, sharpness_of(preview.luma)))
             selection.last, selection.before, selection.near = preview, preview, []
             return
-        longest_ns = round(1.02e9 / self.config.min_fps)
-        step_ns = preview.frame.pts_ns - before.frame.pts_ns
         gap_ns = preview.frame.pts_ns - last.frame.pts_ns
         selection.before = preview
         if gap_ns < shortest_ns:
             return
         motion = matcher.motion(last.thumbnail, preview.thumbnail)
         # Nearly due: if sharp, it may replace the frame that is due.
-        ripe = motion > 0.6 * self.config.motion or gap_ns > 0.7 * longest_ns
+        ripe = motion > 0.6 * self.config.motion or gap_ns > 0.7 * self._longest_ns
         selection.near = [
             *selection.near[1 - NEIGHBORS :],
             (preview, sharpness_of(preview.luma), ripe),
         ]
-        if motion >= self.config.motion or gap_ns + step_ns > longest_ns:
-            selection.last, sharpness = _sharpest(selection.near)
-            selection.near = []
-            selection.ready.append((selection.last, sharpness))
+        if motion >= self.config.motion or self._is_due(preview, before, selection):
+            _take_sharpest(selection)
+
+    @property
+    def _longest_ns(self) -> int:
+        return round(1.02e9 / self.config.min_fps)
+
+    def _is_due(self, preview: Preview, before: Preview, selection: SelectionState) -> bool:
+        """Return whether the frame after one would come too late after the last selected one."""
+        assert selection.last is not None
+        next_ns = 2 * preview.frame.pts_ns - before.frame.pts_ns
+        return next_ns - selection.last.frame.pts_ns > self._longest_ns
+
+
+def _take_sharpest(selection: SelectionState) -> None:
+    selection.last, sharpness = _sharpest(selection.near)
+    selection.near = []
+    selection.ready.append((selection.last, sharpness))
 
 
 def _repeats(one: Preview, same: Preview, other: Preview) -> bool:

@@ -208,7 +208,8 @@ class Agreement:
         One that is as bent does not, even if its larger errors hide that. Nor does one that
         needs an unusual lens instead: measured, a fifth of the true focal length explains a zoom.
         """
-        other_lens = abs(np.log(self.focal_px / first.focal_px)) > np.log(OTHER_LENS)
+        # An adjustment that has diverged can leave a negative focal length.
+        other_lens = not 1 / OTHER_LENS <= self.focal_px / first.focal_px <= OTHER_LENS
         if first.bent and first.usual_lens and other_lens and not self.usual_lens:
             return False
         error_px = min(self.error_px, first.error_px) if first.bent else self.error_px

@@ -25,6 +25,7 @@ from pipeline.capacity.workload import ClusterSpec, Workload
 from pipeline.chain import wire
 from pipeline.cli.main import main
 from pipeline.config import load
+from pipeline.contract import ADJACENT_WIDTH_PX
 from pipeline.errors import UsageError
 from pipeline.scheduling import Scheduler
 from pipeline.scheduling.pools import LIGHT_S
@@ -344,7 +345,8 @@ def test_the_costs_of_a_real_film_are_those_of_its_calls(tmp_path: Path) -> None
     assert set(more.stages) >= {"sample/adaptive", "flow/dis", "action/motion", "export/events"}
     count, size = more.stages["sample/adaptive"].made["Frames"]
     assert count == more.clips
-    assert size == pytest.approx(more.frames * 192 * 192 * 3, rel=0.02)
+    each = 192 * 192 * 3 + 2 * ADJACENT_WIDTH_PX**2
+    assert size == pytest.approx(more.frames * each, rel=0.02)
     assert more.stages["flow/dis"].clips == more.clips
     assert less.probe.width == 96
     # What was spent comes out again at the film's own size.

@@ -20,6 +20,7 @@ from stages.pose._mapping.agreement import agreement, posed_features
 from stages.pose._mapping.cameras import cameras_for, given_camera
 from stages.pose._mapping.colmap_stage import silence_colmap
 from stages.pose._mapping.model_arrays import poses_of
+from stages.pose._matching.adaptive_features import LIVE_FEATURES
 from stages.pose._matching.front_end import SiftFrontEnd
 from stages.pose._matching.pairs import verify
 from stages.pose._matching.patch_alignment import smoothed
@@ -58,7 +59,7 @@ def keyframes_at(film: Staged, *shots: list[int]) -> Keyframes:
 def walked(film: Staged, *shots: list[int]) -> tuple[GrowingModels, list[float]]:
     """Return the places that some frames give, and the largest error of a camera in each, m."""
     models = GrowingModels(
-        features=odometry.FEATURES,
+        features=LIVE_FEATURES,
         adaptive=True,
         overlap=4,
         angle_deg=6,

@@ -146,6 +146,7 @@ def test_copies_of_frames_are_not_selected_and_show_no_image_motion(kind: str) -
     clips = sample(Film(pictures, fps=25), "adaptive", min_fps=7, motion=0.5)
     index = np.concatenate([clip.index for clip in clips])[1:-1]
     assert len(index) >= 10
+    assert gaps_s(clips).max() <= 1.02 / 7
     assert (source[index] > source[index - 1]).all()
     found = np.concatenate([clip.adjacent_ns for clip in clips if clip.adjacent_ns is not None])
     around = found[1:-1] // 40_000_000
@@ -154,7 +155,7 @@ def test_copies_of_frames_are_not_selected_and_show_no_image_motion(kind: str) -
     assert np.diff(around).min() == 1
 
 
-def test_a_slow_source_keeps_its_copies_for_a_growing_place() -> None:
+def test_a_slow_source_keeps_its_copies() -> None:
     pictures = [one for one in pan(scene(2), 6, 30) for _ in range(2)]
     assert taken(sample(Film(pictures, fps=1), "adaptive")) == list(range(12))
 
