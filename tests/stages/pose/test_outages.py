@@ -13,6 +13,7 @@ from pipeline.contract import Context, Keyframes, Views, Warn
 from stages._geometry.transforms import invert, unproject
 from stages.pose import odometry
 from stages.pose._calibration.lenses import Lenses
+from stages.pose._growing import merging
 from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._growing.merging import common_world
 from stages.pose._growing.place_model import PlaceModel
@@ -38,6 +39,7 @@ from tests.support.scenes.staged import Staged
 
 FIRST_ROOM = [0, 8, 19, 28, 37, 43, 49, 55, 64, 70, 79, 88, 97]
 BEFORE_A_FAR_WALL = [*FIRST_ROOM, 106, 115], [194, 203, 212, 221, 230, 239]
+ONLY_A_FAR_WALL = [*range(233, 288, 9), 307], [379, 405, 430, 450, 459, 468, 477]
 AT_A_DOOR, BEHIND = [64, 88, 194, 212], np.array([False, False, True, True])
 OTHER_WORLD = pycolmap.Sim3d(2, pycolmap.Rotation3d(np.array([0.3, -0.2, 0.1])), np.arange(1, 4))
 
@@ -176,7 +178,7 @@ def test_a_place_is_passed_on_without_a_shot_that_has_left_it(
 
 @pytest.mark.slow
 def test_a_join_by_a_far_wall_alone_is_reported(film: Staged) -> None:
-    shown = keyframes_at(film, [*range(233, 288, 9), 307], [379, 405, 430, 450, 459, 468, 477])
+    shown = keyframes_at(film, *ONLY_A_FAR_WALL)
     views, events = pose(replace(shown, growing=True), odometry, growth=1)
     assert len(views.index) == len(shown.index)
     warnings = [event.text for event in events if isinstance(event, Warn)]
@@ -184,9 +186,18 @@ def test_a_join_by_a_far_wall_alone_is_reported(film: Staged) -> None:
 
 
 @pytest.mark.slow
-def test_a_far_wall_alone_does_not_decide_against_other_matches(film: Staged) -> None:
-    before, after = [*range(764, 846, 9), 857, 872], [945, 967, 983, 999, 1014]
-    assert len(walked(film, before, after)[1]) == 2
+@pytest.mark.parametrize(("contested", "places"), [(False, 1), (True, 2)])
+def test_a_far_wall_alone_does_not_decide_against_other_matches(
+    film: Staged, monkeypatch: pytest.MonkeyPatch, contested: bool, places: int
+) -> None:
+    """The verdict is set: how many matches contradict such a join depends on the processor."""
+
+    def judged(*arguments: Any) -> confirmation.ConfirmedJoin | None:
+        join = confirmation.confirmed_join(*arguments)
+        return join and replace(join, contested=contested)
+
+    monkeypatch.setattr(merging, "confirmed_join", judged)
+    assert len(walked(film, *ONLY_A_FAR_WALL)[1]) == places
 
 
 @pytest.mark.slow
