@@ -156,10 +156,8 @@ def measure(
     if stabilized:
         whole = unsteady(whole, STABILIZED_TREMOR, seed + 5)
     keyframes, truth = keyframes_of(whole, readout_s, stabilized=stabilized)
-    config = odometry.Config(
-        growth=2 if file else 1, rolling_shutter=corrected, stabilizer=corrected
-    )
-    stage = odometry.Model(config) if grows else colmap.Model(colmap.Config())
+    model, growth = (odometry, {"growth": 2 if file else 1}) if grows else (colmap, {})
+    stage = model.Model(model.Config(rolling_shutter=corrected, stabilizer=corrected, **growth))
     stage.open(Context(threads=1))
     first, places, cpu_s = 0, list[Views](), 0.0
     for count in range(2 if grows else len(truth), len(truth) + 1):

@@ -413,9 +413,10 @@ class StructureFromMotion(ReportingStage[C]):
         if attempt.is_complete(keyframes) or not self._may_map_in_order(attempt, keyframes):
             return attempt
         other = self._map_in_order(attempt, keyframes) if attempt.enters_turn() else None
-        if other and other.corrected and other.views >= CORRECTED_SHARE * attempt.views:
-            return other
-        return other if other and other.views > attempt.views else attempt
+        if other is None:
+            return attempt
+        least = CORRECTED_SHARE * attempt.views if other.corrected else attempt.views + 1
+        return other if other.views >= least else attempt
 
     def _growing_models(
         self,
