@@ -45,6 +45,8 @@ class Attempt:
     """Whether its poses need points with little parallax, see `_growing/turns.py`."""
     grown: GrowingModels | None = None
     """What made it in order, with the readouts by which its features are corrected."""
+    ordered: Attempt | None = None
+    """The same keyframes mapped in order, if that was tried and gave no larger model."""
 
     @property
     def views(self) -> int:

@@ -91,7 +91,7 @@ C = TypeVar("C", bound=MappingOptions)
 class StructureFromMotion(ReportingStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 20
+    version = 21
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
     tracks: ClassVar[bool] = False
@@ -294,7 +294,7 @@ class StructureFromMotion(ReportingStage[C]):
         helps = self._may_map_in_order(attempt, keyframes) and (
             attempt.enters_turn() or self._new_readouts().show_in(model, keyframes, focal=refines)
         )
-        other = self._map_in_order(attempt, keyframes) if helps else None
+        other = attempt.ordered or (self._map_in_order(attempt, keyframes) if helps else None)
         if other and other.rivals(attempt):
             shown = other.rectified(keyframes)
             second, judged = self._adjusted(other, shown, refines=refines)
@@ -384,7 +384,7 @@ class StructureFromMotion(ReportingStage[C]):
         if not end_of_zoom(pairs, features, evidence):
             return None
         models = self._growing_models(self.front_end, self.most(len(keyframes.index)))
-        models.add(keyframes, (features, pairs))
+        models.add(keyframes, (features, pairs), self._counter(0, 1, len(keyframes.index)))
         if not (models.all and has_zoomed(models.all[0])):
             return None
         return replace(attempt, models=models.all, turned=models.turned)
@@ -393,16 +393,17 @@ class StructureFromMotion(ReportingStage[C]):
         """Return whether an attempt is of a video, and was not made in order already."""
         return not (self.grows or keyframes.names or attempt.grown)
 
-    def _map_in_order(self, attempt: Attempt, keyframes: Keyframes) -> Attempt | None:
-        """Map a video as a growing place; None unless that finds a turn on the spot or readouts."""
+    def _map_in_order(self, attempt: Attempt, keyframes: Keyframes) -> Attempt:
+        """Map a video as a growing place; without a turn on the spot or readouts, to no model."""
         matched, tracked = attempt.matched, self.tracks
         front_end = None if tracked else self.front_end
         models = self._growing_models(
             front_end, FILE_FEATURES, adaptive=tracked, readouts=self._new_readouts()
         )
-        models.add(keyframes, None if tracked else (matched.features, matched.pairs))
+        known = None if tracked else (matched.features, matched.pairs)
+        models.add(keyframes, known, self._counter(0, 1, len(keyframes.index)))
         if not (models.turned or models.readouts):
-            return None
+            return Attempt(matched=matched, models=[])
         matched = replace(matched, features=models.features, pairs=models.pairs)
         return replace(
             attempt, matched=matched, models=models.all, turned=models.turned, grown=models
@@ -412,11 +413,11 @@ class StructureFromMotion(ReportingStage[C]):
         """Return a larger or corrected attempt if one ends in a turn on the spot; else the same."""
         if attempt.is_complete(keyframes) or not self._may_map_in_order(attempt, keyframes):
             return attempt
-        other = self._map_in_order(attempt, keyframes) if attempt.enters_turn() else None
-        if other is None:
+        if not attempt.enters_turn():
             return attempt
+        other = self._map_in_order(attempt, keyframes)
         least = CORRECTED_SHARE * attempt.views if other.corrected else attempt.views + 1
-        return other if other.views >= least else attempt
+        return other if other.views >= least else replace(attempt, ordered=other)
 
     def _growing_models(
         self,

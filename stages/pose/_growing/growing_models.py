@@ -8,6 +8,7 @@ place than in a small one. The result depends on the keyframes, not on how many 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy, deepcopy
 from dataclasses import astuple, replace
 from functools import partial
@@ -174,7 +175,10 @@ class GrowingModels(PlaceMapper):
         return len(self.index) - max(self._posed(), default=-1) - 1
 
     def add(
-        self, keyframes: Keyframes, matched: tuple[list[Features], list[Pair]] | None = None
+        self,
+        keyframes: Keyframes,
+        matched: tuple[list[Features], list[Pair]] | None = None,
+        tick: Callable[[], None] = lambda: None,
     ) -> None:
         """Add the keyframes that are new.
 
@@ -182,6 +186,7 @@ class GrowingModels(PlaceMapper):
             keyframes: All keyframes so far. Earlier ones may be missing; if others were inserted
                 between them, everything begins again.
             matched: The features and verified matches of all of them, if these are known.
+            tick: Called after each new one.
         """
         self._refines = self._refines_given or keyframes.intrinsics is None
         if self._snapshot is not None:
@@ -209,6 +214,7 @@ class GrowingModels(PlaceMapper):
             known = self._register(keyframes, row) or self._begin(keyframes, row)
             if known and not self._split(keyframes, row) and len(self._places) > 1:
                 self._join(keyframes, row)
+            tick()
         if not keyframes.growing:
             for place in self._places:
                 self._apply_adjustment(place, keyframes, len(self.index) - 1)

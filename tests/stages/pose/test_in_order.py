@@ -11,8 +11,9 @@ import numpy as np
 import pytest
 
 from benchmarks import walks
-from pipeline.contract import Context, Event, Keyframes, Loss, Views
-from stages.pose import colmap
+from pipeline.contract import Context, Event, Keyframes, Loss, Progress, Views
+from stages.pose import _structure, colmap
+from stages.pose._attempts import Attempt
 from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._mapping.focal_length import STABILIZED_WARNING
 from stages.pose._matching.selection import select
@@ -62,6 +63,19 @@ def test_a_rolling_shutter_is_corrected(tracks: bool, monkeypatch: pytest.Monkey
     shutter.assert_corrected(views, truth)
     assert shutter.readouts_ms(events) == pytest.approx([1000 * READOUT_S], rel=0.15)
     assert not losses(events)
+
+
+def test_a_video_is_mapped_in_order_once_and_with_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That model is too small to complete COLMAP's, and is needed when this proves doubtful."""
+    monkeypatch.setattr(Attempt, "is_complete", lambda *_: False)
+    monkeypatch.setattr(Attempt, "enters_turn", lambda _: True)
+    monkeypatch.setattr(_structure, "CORRECTED_SHARE", 2)
+    keyframes, truth = shutter.filmed()
+    views, events = mapped(keyframes)
+    shutter.assert_corrected(views, truth)
+    count = len(keyframes.index)
+    done = [one.done for one in events if isinstance(one, Progress) and one.total == count]
+    assert done == [*range(1, count + 1)]
 
 
 def test_a_stabilizer_is_corrected() -> None:
