@@ -3,7 +3,8 @@
     python -m benchmarks.outage_replay [--film corridor] [--gap 2.5] [SEED ...]
 
 A seed chooses when the camera is connected: for 3 to 6 s, and then not for half to all of `--gap`.
-A row gives the last state of each place while the camera runs.
+A row gives the last state of each place while the camera runs, the largest error of any state, and
+what the warnings name.
 """
 
 from __future__ import annotations
@@ -27,6 +28,9 @@ from pipeline.contract import DecodedFrame, Event, Reader, Views, Warn
 from tests.support.replay import growing_keyframes, live_stages
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import FILMS
+
+WARNINGS = {"not reliable": "unreliable", "share only": "weak join", "on the spot": "turn"}
+"""Words of the warnings about poses and lengths, and their names in the table."""
 
 
 class Interrupted:
@@ -56,16 +60,19 @@ def largest_error_mm(views: Views, film: Filmed) -> float:
 
 def row(film: Filmed, seed: int, gap_s: float) -> str:
     """Replay one pattern of outages."""
-    events, places = list[Event](), dict[int, str]()
+    events, places, most_mm = list[Event](), dict[int, str](), 0.0
     stages = live_stages(film.path, film.words, events.append)
     decode = stages["decode"].process
     stages["decode"].process = lambda source: Interrupted(decode(source), seed, gap_s)
     for _, keyframes in growing_keyframes(film.path, stages):
         if (views := stages["pose"].process(keyframes)) is not None:
             places = {first: text for first, text in places.items() if first not in views.index}
-            places[int(views.index[0])] = f"{len(views.index)}: {largest_error_mm(views, film):.0f}"
-    warned = any(isinstance(one, Warn) and "not reliable" in one.text for one in events)
-    return f"| {seed} | {', '.join(places.values())} | {'yes' if warned else 'no'} |"
+            error_mm = largest_error_mm(views, film)
+            places[int(views.index[0])] = f"{len(views.index)}: {error_mm:.0f}"
+            most_mm = max(most_mm, error_mm)
+    text = " ".join(one.text for one in events if isinstance(one, Warn))
+    warned = ", ".join(name for words, name in WARNINGS.items() if words in text)
+    return f"| {seed} | {', '.join(places.values())} | {most_mm:.0f} | {warned} |"
 
 
 def main() -> None:
@@ -74,7 +81,8 @@ def main() -> None:
     parser.add_argument("--film", choices=FILMS, default="corridor")
     parser.add_argument("--gap", type=float, default=2.5, metavar="S")
     options = parser.parse_args()
-    print("| seed | keyframes of each place: largest error, mm | warned |\n|---|---|---|")
+    print("| seed | keyframes of each place: largest error, mm | in any state | warnings |")
+    print("|---" * 4 + "|")
     for seed in options.seeds:
         print(row(filmed(options.film), seed, options.gap), flush=True)
 

@@ -45,7 +45,7 @@ from stages.pose._mapping.agreement import agreement, posed_features
 from stages.pose._mapping.baselines import turns_on_the_spot
 from stages.pose._mapping.cameras import ANY_LENS, FOCAL_GUESSES, LensPrior
 from stages.pose._mapping.focal_length import keeps_focal_length
-from stages.pose._mapping.mapper import GROWN, Mapper, fill_cache, fill_database
+from stages.pose._mapping.mapper import GROWN, Mapper, fill_database
 from stages.pose._mapping.refinement import SmoothedImages
 from stages.pose._mapping.views import views_from
 from stages.pose._matching.failure_reasons import why_no_motion
@@ -63,7 +63,6 @@ from stages.pose._places.loops import (
     majority,
     plausible,
     recent_end,
-    returns_to,
     too_short,
     without_early_end,
 )
@@ -452,14 +451,6 @@ class GrowingModels(PlaceMapper):
             return False
         return known_shot or majority(model, pairs, row) >= AFTER_GAP
 
-    def _returns_to(
-        self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
-    ) -> bool:
-        cache = fill_cache(self.features, self._lenses.of(keyframes), pairs)
-        return returns_to(
-            model, cache, keyframes, row, seed=self._seed, refine_intrinsics=self._refines
-        )
-
     def _posed(self) -> set[int]:
         return {one for place in self._places for one in place.rows.tolist()}
 
@@ -640,6 +631,5 @@ class GrowingModels(PlaceMapper):
         both.turned = larger.turned or smaller.turned
         self._with_turns(both, keyframes)
         both.loss_scale_px = larger.loss_scale_px
-        self._refine_observations(both, keyframes)
-        self._refine(both, keyframes, row, background=len(both.rows) > SMALL, damped=False)
+        self._refine_joined(both, keyframes, row, smaller.rows)
         return both

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+import numpy as np
+
 from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._calibration.lenses import Lenses
@@ -25,7 +27,9 @@ from stages.pose._matching.features import Features
 from stages.pose._matching.front_end import FrontEnd, is_large
 from stages.pose._matching.pairs import Pair
 from stages.pose._matching.patch_alignment import RADIUS_PX
-from stages.pose._places.loops import jumps
+from stages.pose._places.loops import jumps, returns_to
+from stages.pose._places.pose_graph import close_loop
+from stages.pose._places.second_meetings import other_place, second_meeting
 
 pycolmap = later("pycolmap")
 
@@ -253,6 +257,14 @@ class PlaceMapper:
         pairs = [p for p in pairs if (p.i, p.j) not in distant]
         return self._located(place, keyframes, pairs, row)
 
+    def _returns_to(
+        self, model: pycolmap.Reconstruction, keyframes: Keyframes, pairs: list[Pair], row: int
+    ) -> bool:
+        cache = fill_cache(self.features, self._lenses.of(keyframes), pairs)
+        return returns_to(
+            model, cache, keyframes, row, seed=self._seed, refine_intrinsics=self._refines
+        )
+
     def _mapper(
         self, place: PlaceModel, keyframes: Keyframes, pairs: list[Pair], row: int | None = None
     ) -> Mapper:
@@ -282,11 +294,44 @@ class PlaceMapper:
         self._apply_adjustment(place, keyframes, row)
         mapper = self._mapper(place, keyframes, pairs_until(self.pairs, row))
         if background:
-            place.adjustment = mapper.refine_in_background(damped=damped)
+            place.adjustment = mapper.refine_in_background()
         else:
-            mapper.refine()
+            mapper.refine(damped=damped)
         mapper.close()
         place.refined_at, place.loop = place.model.num_reg_images(), False
+
+    def _refine_joined(
+        self, place: PlaceModel, keyframes: Keyframes, row: int, part: Array
+    ) -> None:
+        """Refine two places that have become one; `part` holds the keyframes of either.
+
+        This is not done in the background: until then, the scales of both differ by up to 4 %, and
+        a camera that stops would leave them so.
+        """
+        self._refine_observations(place, keyframes)
+        self._refine(place, keyframes, row, damped=False)
+        if self._close_second_meeting(place, keyframes, row, part) or len(place.rows) > SMALL:
+            # Tracks that rough poses have split stay split, and hold the scale less well.
+            self._lenses.update(place.model)
+            place.model = self._model(keyframes, place.rows, place.T_camera_world)
+            place.refined = {}
+            self._refine_observations(self._with_turns(place, keyframes), keyframes)
+            self._refine(place, keyframes, row, damped=False)
+
+    def _close_second_meeting(
+        self, place: PlaceModel, keyframes: Keyframes, row: int, part: Array
+    ) -> bool:
+        """Close the loop of joined places that meet twice, if the images confirm it."""
+        pairs, second = pairs_until(self.pairs, row), np.isin(np.arange(row + 1), part)
+        loop = second_meeting(place.model, pairs, second, seed=self._seed)
+        if loop is None:
+            return False
+        early, located = other_place(place.model, loop, second), loop.recent[0] - 1
+        matches = [pair for pair in pairs if located in (pair.i, pair.j)]
+        if not self._returns_to(early, keyframes, matches, located):
+            return False
+        close_loop(place.model, loop)
+        return True
 
     def _apply_adjustment(self, place: PlaceModel, keyframes: Keyframes, row: int) -> None:
         """Take over the result of an adjustment in the background, if there is one."""

@@ -339,15 +339,8 @@ class Mapper:
         # What follows must not depend on how many images are added with one mapper.
         mapper.clear_modified_points3D()
 
-    def refine(self) -> None:
-        """Refine all images together, for example after a loop."""
-        self.complete()
-        options = self._robust(self._options.get_global_bundle_adjustment())
-        self._mapper.adjust_global_bundle(self._mapping, options)
-        self.tidy()
-
-    def refine_in_background(self, *, damped: bool = True) -> BackgroundAdjustment:
-        """Begin what `refine` does; `tidy` ends it, once the result was applied.
+    def refine(self, *, damped: bool = True) -> None:
+        """Refine all images together, for example after a loop.
 
         `damped` steps hardly move two parts against each other that few points connect.
         """
@@ -357,6 +350,13 @@ class Mapper:
             solver = options.ceres.solver_options
             solver.initial_trust_region_radius = LOCAL_TRUST_RADIUS
             solver.function_tolerance, solver.max_num_iterations = ROUGHLY_CONVERGED, UNDAMPED_STEPS
+        self._mapper.adjust_global_bundle(self._mapping, options)
+        self.tidy()
+
+    def refine_in_background(self) -> BackgroundAdjustment:
+        """Begin what `refine` does; `tidy` ends it, once the result was applied."""
+        self.complete()
+        options = self._robust(self._options.get_global_bundle_adjustment())
         return BackgroundAdjustment(self._mapper.reconstruction, options)
 
     def tidy(self) -> None:

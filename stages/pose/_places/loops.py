@@ -25,6 +25,7 @@ from stages.pose._places.same_place import shows_another_place
 pycolmap = later("pycolmap")
 
 __all__ = [
+    "LEAST_COMMON",
     "LOOP",
     "MOST_DRIFT",
     "MOST_DRIFT_DEG",
@@ -38,6 +39,7 @@ __all__ = [
     "has_come_back",
     "jumps",
     "majority",
+    "matched_points",
     "plausible",
     "recent_end",
     "returns_to",
@@ -122,11 +124,11 @@ def drifted_loop(
     ]
     xy = xy.astype(np.float64)
     distant = [p for p in pairs if p.j - p.i > RECENT]
-    early = fitted(*_matched_points(model, distant), xy, camera, seed)
+    early = fitted(*matched_points(model, distant), xy, camera, seed)
     if early is None:
         return None
     near = [p for p in pairs if p.j - p.i <= RECENT]
-    keypoint, xyz, observers = _matched_points(model, near)
+    keypoint, xyz, observers = matched_points(model, near)
     if len(keypoint) >= POSE_INLIERS and agree(early.pose, xyz, xy[keypoint], camera):
         return None
     tracked = fitted(keypoint, xyz, observers, xy, camera, seed)
@@ -268,7 +270,7 @@ def majority(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> int
     """Return how many more keypoints of a keyframe fit its pose than match a point elsewhere."""
     posed = set(model.reg_image_ids())
     own = [pair for pair in pairs if pair.j == row and pair.i + 1 in posed]
-    return 2 * model.image(row + 1).num_points3D - len(np.unique(_matched_points(model, own)[0]))
+    return 2 * model.image(row + 1).num_points3D - len(np.unique(matched_points(model, own)[0]))
 
 
 def twins_warning(pts_ns: tuple[int, int]) -> str:
@@ -285,7 +287,7 @@ def agree(pose: pycolmap.Rigid3d, xyz: Array, xy: Array, camera: pycolmap.Camera
     return bool(np.mean(error_px < POSE_ERROR_PX) >= FITS)
 
 
-def _matched_points(
+def matched_points(
     model: pycolmap.Reconstruction, pairs: list[Pair]
 ) -> tuple[Array, Array, list[list[int]]]:
     """Return the keypoints [N] of a new image that match a point, these [N, 3], and observers."""
