@@ -35,6 +35,9 @@ TRIED, LEAST_COMMON = 10, 2
 MEETING, BESIDE = 6, 3
 """Number of keyframes of each place that match the other best, and of those on either side of them,
 that are adjusted together."""
+CONTESTED_CELLS = 16
+"""Size of the surroundings from which they can decide against other matches. Measured on walks with
+outages: most such joins have more than 35; of three with 8 to 11, one was 4 degrees off."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -91,8 +94,10 @@ def merged(
         return None
 
     join = confirmed_join(link_of, keyframes, pairs, in_second)
+    if join is None:
+        return None
     # A single wrong match can tilt a weak join.
-    if join is None or (join.contested and _is_weak(join.link, in_second)):
+    if join.contested and (join.cells < CONTESTED_CELLS or _is_weak(join.link, in_second)):
         return None
     to_link, to_first = common_world(second.model, join.link), common_world(join.link, first.model)
     if to_link is None or to_first is None:

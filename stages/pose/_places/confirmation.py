@@ -15,7 +15,7 @@ from pipeline.contract import Array, Keyframes
 from pipeline.errors import later
 from stages.pose._mapping.agreement import EXPLAINED_PX, point_distances_px, posed_features
 from stages.pose._matching.pairs import Pair
-from stages.pose._places.same_place import confirmed_share, is_refuted
+from stages.pose._places.same_place import common_surroundings, confirms, is_refuted
 
 pycolmap = later("pycolmap")
 
@@ -40,6 +40,8 @@ class ConfirmedJoin:
     pairs: list[Pair]
     """All matches, except those that contradict a contested join."""
     contested: bool
+    cells: int
+    """Size of the surroundings that were compared; see `Surroundings`."""
 
 
 def confirmed_join(
@@ -69,9 +71,10 @@ def confirmed_join(
         verdicts = _verdicts(link, pairs, second)
         known = np.concatenate(verdicts)
         contested = bool(np.sum(known < 0) > tolerated * np.count_nonzero(known))
-        if confirmed_share(link, keyframes, second) >= (CLEARLY_FOUND if contested else least):
+        found = common_surroundings(link, keyframes, second)
+        if confirms(found, CLEARLY_FOUND if contested else least):
             kept = _selected(pairs, [one >= 0 for one in verdicts]) if contested else pairs
-            return ConfirmedJoin(link=link, pairs=kept, contested=contested)
+            return ConfirmedJoin(link=link, pairs=kept, contested=contested, cells=found.predicted)
         if not contested:
             return None
         suggesting = _selected(pairs, [one <= 0 for one in verdicts])

@@ -23,7 +23,8 @@ pycolmap = later("pycolmap")
 __all__ = [
     "FOUND",
     "FOUND_IN_ONE",
-    "confirmed_share",
+    "common_surroundings",
+    "confirms",
     "is_confirmed",
     "is_refuted",
     "keep_one_place",
@@ -57,10 +58,10 @@ def keep_one_place(model: pycolmap.Reconstruction, keyframes: Keyframes) -> pyco
     return model
 
 
-def confirmed_share(model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array) -> float:
-    """Return the share of their surroundings that the images of two groups have in common.
-
-    It is 0 if the model predicts too little to tell.
+def common_surroundings(
+    model: pycolmap.Reconstruction, keyframes: Keyframes, second: Array
+) -> Surroundings:
+    """Return how much of their surroundings the images of two groups have in common.
 
     Args:
         model: Model of all keyframes: image id i + 1 is keyframe i.
@@ -68,7 +69,12 @@ def confirmed_share(model: pycolmap.Reconstruction, keyframes: Keyframes, second
         second: Whether a keyframe belongs to the second group, bool [K].
     """
     posed = PosedImages.of(model, keyframes)
-    return _confirmed_share(posed, second[posed.keyframe])
+    return _found(posed, ~second[posed.keyframe], second[posed.keyframe])
+
+
+def confirms(found: Surroundings, least: float) -> bool:
+    """Return whether enough was predicted to tell, and at least this share of it was found."""
+    return found.predicted >= LEAST_CELLS and found.share >= least
 
 
 def is_refuted(
@@ -96,7 +102,7 @@ def shows_another_place(model: pycolmap.Reconstruction, keyframes: Keyframes, ro
 
 def is_confirmed(posed: PosedImages, second: Array, least: float) -> bool:
     """Return whether the images confirm that some views, bool [V], show the place of the others."""
-    return _confirmed_share(posed, second) >= least
+    return confirms(_found(posed, ~second, second), least)
 
 
 def places_of(model: pycolmap.Reconstruction, keyframes: Keyframes) -> list[Array]:
@@ -132,11 +138,6 @@ def _unbroken(common: Array, shot: Array) -> Array:
     own = np.diag(common)
     linked = np.diag(common, 1) >= LINKED * np.minimum(own[:-1], own[1:])
     return np.concatenate([[0], np.cumsum(~linked | (np.diff(shot) != 0))])
-
-
-def _confirmed_share(posed: PosedImages, second: Array) -> float:
-    found = _found(posed, ~second, second)
-    return found.share if found.predicted >= LEAST_CELLS else 0.0
 
 
 def _contradicts(found: Surroundings, least: float = FOUND) -> bool:

@@ -186,16 +186,26 @@ def test_a_join_by_a_far_wall_alone_is_reported(film: Staged) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("contested", "places"), [(False, 1), (True, 2)])
+@pytest.mark.parametrize(
+    ("contested", "weak", "cells", "places"),
+    [(False, True, 9, 1), (True, True, 99, 2), (True, False, 9, 2), (True, False, 99, 1)],
+)
 def test_a_far_wall_alone_does_not_decide_against_other_matches(
-    film: Staged, monkeypatch: pytest.MonkeyPatch, contested: bool, places: int
+    film: Staged,
+    monkeypatch: pytest.MonkeyPatch,
+    contested: bool,
+    weak: bool,
+    cells: int,
+    places: int,
 ) -> None:
     """The verdict is set: how many matches contradict such a join depends on the processor."""
 
     def judged(*arguments: Any) -> confirmation.ConfirmedJoin | None:
         join = confirmation.confirmed_join(*arguments)
-        return join and replace(join, contested=contested)
+        return join and replace(join, contested=contested, cells=cells)
 
+    if not weak:
+        monkeypatch.setattr(merging, "is_weak", lambda *_: False)
     monkeypatch.setattr(merging, "confirmed_join", judged)
     assert len(walked(film, *ONLY_A_FAR_WALL)[1]) == places
 
