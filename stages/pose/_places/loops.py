@@ -7,6 +7,7 @@ before the jump would stay where it drifted to.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass
 
@@ -40,6 +41,7 @@ __all__ = [
     "jumps",
     "majority",
     "matched_points",
+    "part_of",
     "plausible",
     "recent_end",
     "returns_to",
@@ -221,20 +223,24 @@ def early_end(
 
     The model holds the early images, and so many `beside` each of them.
     """
-    early = copy(model)
-    for image_id in model.reg_image_ids():
-        if min(abs(image_id - one) for one in loop.early) > beside or image_id >= min(loop.recent):
-            early.deregister_frame(image_id)
+    early = part_of(model, lambda i: loop.is_near_early(i, beside) and i < min(loop.recent))
     return early, [pair for pair in pairs if pair.j == row and pair.i + 1 in loop.early]
 
 
 def recent_end(model: pycolmap.Reconstruction, row: int) -> pycolmap.Reconstruction:
     """Return a model of the `RECENT` images before a keyframe."""
-    recent = copy(model)
+    return part_of(model, lambda image_id: row + 1 - image_id <= RECENT)
+
+
+def part_of(
+    model: pycolmap.Reconstruction, keeps: Callable[[int], bool]
+) -> pycolmap.Reconstruction:
+    """Return a copy of a model with the images for whose ids `keeps` is true."""
+    part = copy(model)
     for image_id in model.reg_image_ids():
-        if row + 1 - image_id > RECENT:
-            recent.deregister_frame(image_id)
-    return recent
+        if not keeps(image_id):
+            part.deregister_frame(image_id)
+    return part
 
 
 def without_early_end(pairs: list[Pair], row: int) -> list[Pair]:

@@ -47,6 +47,10 @@ class Loop:
     scale: float | None
     """Size of a thing in the early images relative to the recent ones; None if unknown."""
 
+    def is_near_early(self, image_id: int, beside: int) -> bool:
+        """Return whether an image is at most so many ids `beside` an early one."""
+        return any(abs(image_id - one) <= beside for one in self.early)
+
 
 class PoseGraph:
     """V views, and what is known about their poses."""

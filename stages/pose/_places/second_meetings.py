@@ -8,7 +8,6 @@ image that is located among the points of the other place is enough to close the
 from __future__ import annotations
 
 from collections import Counter
-from copy import copy
 
 import numpy as np
 
@@ -17,7 +16,7 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert, rotation_angle_deg
 from stages.pose._mapping.model_arrays import ModelArrays, poses_of
 from stages.pose._matching.pairs import Pair
-from stages.pose._places.loops import LEAST_COMMON, Located, agree, fitted, matched_points
+from stages.pose._places.loops import LEAST_COMMON, Located, agree, fitted, matched_points, part_of
 from stages.pose._places.pose_graph import Loop
 
 pycolmap = later("pycolmap")
@@ -80,11 +79,8 @@ def other_place(
     model: pycolmap.Reconstruction, loop: Loop, second: Array
 ) -> pycolmap.Reconstruction:
     """Return a model of the early images of such a loop, and those `BESIDE` them in their place."""
-    some, side = copy(model), second[loop.early[0] - 1]
-    for image_id in model.reg_image_ids():
-        if second[image_id - 1] != side or min(abs(image_id - i) for i in loop.early) > BESIDE:
-            some.deregister_frame(image_id)
-    return some
+    side = second[loop.early[0] - 1]
+    return part_of(model, lambda i: loop.is_near_early(i, BESIDE) and second[i - 1] == side)
 
 
 def _loop(model: pycolmap.Reconstruction, image_id: int, there: Located) -> Loop:

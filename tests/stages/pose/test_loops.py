@@ -64,6 +64,10 @@ def stretched(keyframes: Keyframes, width: int) -> Keyframes:
 
 @pytest.fixture(scope="module")
 def there_and_back(rooms: Scene) -> tuple[Keyframes, np.ndarray]:
+    return walk_there_and_back(rooms)
+
+
+def walk_there_and_back(rooms: Scene) -> tuple[Keyframes, np.ndarray]:
     """The camera turns on the spot at the end, where recent images have few points."""
     there = ((1.0, 0, 60), (2.6, 0.1, 55), (4.6, 0, 90), (6.4, 0.5, 95), (7.7, 0.2, 150))
     back = ((7.8, -0.5, 215), (6.6, -0.6, 255), (4.6, 0, 270), (2.3, -0.5, 275), (1.0, -0.3, 330))

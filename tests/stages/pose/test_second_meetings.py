@@ -15,7 +15,8 @@ from stages.pose._mapping.model_arrays import poses_of
 from stages.pose._places import same_place, second_meetings
 from stages.pose._places.pose_graph import Loop
 from stages.pose._places.second_meetings import second_meeting
-from tests.stages.pose.test_growing_models import poses, walked
+from tests.stages.pose.test_growing_models import poses
+from tests.stages.pose.test_loops import walk_there_and_back
 from tests.support.scenes.geometry import turn
 from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
 
@@ -29,10 +30,7 @@ LOST, TURN = 14, 46
 def way() -> tuple[Keyframes, np.ndarray]:
     silence_colmap()
     cv2.setNumThreads(1)
-    there = ((1.0, 0, 60), (2.6, 0.1, 55), (4.6, 0, 90), (6.4, 0.5, 95), (7.7, 0.2, 150))
-    back = ((7.8, -0.5, 215), (6.6, -0.6, 255), (4.6, 0, 270), (2.3, -0.5, 275), (1.0, -0.3, 330))
-    stations = (*there, *back, (1.0, 0, 420), (2.0, 0.1, 415))
-    return walked(rooms_in_a_row((11, 12), 320), stations, lambda last: [*range(0, last, 12)])
+    return walk_there_and_back(rooms_in_a_row((11, 12), 320))
 
 
 @pytest.fixture(scope="module")
