@@ -13,6 +13,7 @@ from tests.support.scenes import Effects, Segment, cache
 from tests.support.scenes.ball import SHARE
 from tests.support.scenes.furniture import furnish, solids_of
 from tests.support.scenes.geometry import turn
+from tests.support.scenes.lighting import irradiance
 from tests.support.scenes.paths import MOTIONS
 
 SLAMBOOK = DATA / "traj-slambook"
@@ -343,3 +344,10 @@ def test_object_moving_alone_moves_the_ball_before_a_camera_at_rest():
     flow, ball = np.linalg.norm(film.flow(15), axis=-1), film.moving(15)
     assert flow[~ball].max() < 1e-6
     assert flow[ball].mean() * 640 / 128 > 2
+
+
+def test_a_point_behind_a_wall_has_a_possible_light() -> None:
+    solids = solids_of(furnish(0))
+    albedo, behind = np.ones((len(solids.kind), 3)), np.array([[-3.1, -0.5, 0.0]])
+    light = irradiance(solids, albedo, behind, np.array([[-1.0, 0.0, 0.0]]), seed=0)
+    assert ((light >= 0) & (light < 2)).all()

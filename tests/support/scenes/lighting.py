@@ -93,7 +93,8 @@ def _gather(
             dy = normals[n, 1] + 0.999 * sphere[k, 1]
             dz = normals[n, 2] + 0.999 * sphere[k, 2]
             s, t = first_hit(kinds, halves, M, o, everything, count, dx, dy, dz)
-            far = t * np.sqrt(dx * dx + dy * dy + dz * dz)
+            # Negative at a corner of the furniture that reaches through a wall.
+            far = max(t, 0.0) * np.sqrt(dx * dx + dy * dy + dz * dz)
             open_share = 1.0 - np.exp(-far / REACH_M)
             for c in range(3):
                 light[c] += (
