@@ -14,7 +14,6 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
-from stages._geometry.transforms import align_sim3
 from stages.pose._mapping.colmap_stage import silence_colmap
 from stages.pose._mapping.model_arrays import ModelArrays
 
@@ -23,9 +22,8 @@ pycolmap = later("pycolmap")
 __all__ = ["BackgroundAdjustment"]
 
 LEAST_POINTS = 10
-"""Minimum number of adjusted points that tell how the surroundings of an image have moved."""
-OUTLIER = 3.0
-"""Residual from which a point has not moved with the others, in medians of the residuals."""
+"""Minimum number of adjusted points that give pose and scale of an image. With fewer, it moves as
+the image before."""
 
 
 class BackgroundAdjustment:
@@ -52,45 +50,51 @@ class BackgroundAdjustment:
             silence_colmap()
 
     def apply(self, model: pycolmap.Reconstruction) -> None:
-        """Wait for the result, and move the model there, which may have grown meanwhile."""
+        """Wait for the result, and move the model there, which may have grown meanwhile.
+
+        A new image is located among the adjusted points, and a new point moves with the last image
+        that observes it. A similarity of the points would not do: those with little parallax slide
+        far along their rays. Measured after a turn on the spot: it moved cameras by 15 cm.
+        """
         self._done.result()
         adjusted = self._adjusted
+        for number in {adjusted.image(i).camera_id for i in adjusted.reg_image_ids()}:
+            model.cameras[number].params = adjusted.cameras[number].params
         now, then = ModelArrays.of(model), ModelArrays.of(adjusted)
         known = np.isin(now.point_id, then.point_id)
         xyz = now.points.copy()
         xyz[known] = then.points[np.searchsorted(then.point_id, now.point_id[known])]
         point, view, _, _ = now.observations()
-        # A new point moves as the others do in the last image that observes it.
         last = np.zeros(len(xyz), np.int64)
         np.maximum.at(last, point, view)
-        new = ~np.isin(now.image_id, then.image_id)
-        moved = 1.0, np.eye(3), np.zeros(3)
-        for v, image_id in enumerate(now.image_id.tolist()):
-            seen = now.point[v][now.point[v] >= 0]
-            if len(old := seen[known[seen]]) >= LEAST_POINTS:
-                moved = _common_motion(now.points[old], xyz[old])
-            scale, R, t = moved
-            own = seen[~known[seen] & (last[seen] == v)]
-            xyz[own] = scale * now.points[own] @ R.T + t
-            frame = model.image(image_id).frame
-            if new[v]:
-                to_adjusted = pycolmap.Sim3d(scale, pycolmap.Rotation3d(R), t)
-                frame.rig_from_world = to_adjusted.transform_camera_world(frame.rig_from_world)
+        is_new, moved = ~np.isin(now.image_id, then.image_id), pycolmap.Sim3d()
+        for v, image in enumerate(map(model.image, now.image_id.tolist())):
+            seen, xy = now.point[v][now.point[v] >= 0], now.xy[v][now.point[v] >= 0]
+            old, before, scale = seen[known[seen]], image.cam_from_world(), moved.scale
+            if not is_new[v]:
+                after = adjusted.image(image.image_id).cam_from_world()
             else:
-                frame.rig_from_world = adjusted.image(image_id).cam_from_world()
+                after = moved.transform_camera_world(before)
+                if len(old) >= LEAST_POINTS:
+                    after = _located(after, xy[known[seen]], xyz[old], image.camera)
+            if len(old) >= LEAST_POINTS:
+                scale = np.median((after * xyz[old])[:, 2] / (before * now.points[old])[:, 2])
+            moved = _similarity(after).inverse() * _similarity(before, scale)
+            own = seen[~known[seen] & (last[seen] == v)]
+            xyz[own] = moved * now.points[own]
+            image.frame.rig_from_world = after
         for point_id, position in zip(now.point_id.tolist(), xyz, strict=True):
             model.point3D(point_id).xyz = position
-        for number in {adjusted.image(i).camera_id for i in adjusted.reg_image_ids()}:
-            model.cameras[number].params = adjusted.cameras[number].params
 
 
-def _common_motion(before: Array, after: Array) -> tuple[float, Array, Array]:
-    """Return scale, rotation [3, 3] and translation [3] by which most points [N, 3] have moved.
+def _located(
+    start: pycolmap.Rigid3d, xy: Array, xyz: Array, camera: pycolmap.Camera
+) -> pycolmap.Rigid3d:
+    """Return the pose near `start` that shows points [N, 3] at pixels [N, 2], world to camera."""
+    found = pycolmap.refine_absolute_pose(start, xy, xyz, np.ones(len(xy), np.bool_), camera)
+    return start if found is None else found["cam_from_world"]
 
-    Points with little parallax slide far along their rays. Measured after a turn on the spot: a fit
-    to all points moved a camera by 30 cm.
-    """
-    shift = after - before
-    residual = np.linalg.norm(shift - np.median(shift, axis=0), axis=1)
-    inliers = residual <= OUTLIER * np.median(residual)
-    return align_sim3(before[inliers], after[inliers])
+
+def _similarity(pose: pycolmap.Rigid3d, scale: float = 1.0) -> pycolmap.Sim3d:
+    """Return a pose, followed by a change of scale about the camera."""
+    return pycolmap.Sim3d(scale, pose.rotation, scale * pose.translation)

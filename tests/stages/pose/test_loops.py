@@ -221,16 +221,31 @@ def test_what_was_added_meanwhile_follows_the_adjustment() -> None:
     assert max(point.error for point in model.points3D.values()) < 1e-3
 
 
-def test_points_that_slide_far_do_not_move_what_was_added_meanwhile() -> None:
+@pytest.mark.parametrize(("count", "factor"), [(2, 10), (60, 1.2)], ids=["few", "most"])
+def test_points_that_slide_do_not_move_what_was_added_meanwhile(count: int, factor: float) -> None:
     model = synthetic()
     earlier = pycolmap.Reconstruction(model)
     earlier.deregister_frame(8)
     center = np.array(model.image(8).projection_center())
-    for point in map(model.point3D, (1, 2)):
-        point.xyz = center + 10 * (point.xyz - center)
+    for point in map(model.point3D, range(1, count + 1)):
+        point.xyz = center + factor * (point.xyz - center)
     options = pycolmap.BundleAdjustmentOptions(print_summary=False)
     BackgroundAdjustment(earlier, options).apply(model)
     assert np.allclose(model.image(8).projection_center(), center, atol=1e-4)
+
+
+def test_an_image_that_was_added_meanwhile_is_located_among_the_adjusted_points() -> None:
+    model = synthetic()
+    earlier = pycolmap.Reconstruction(model)
+    earlier.deregister_frame(8)
+    center, frame = np.array(model.image(8).projection_center()), model.image(8).frame
+    frame.rig_from_world = (
+        pycolmap.Rigid3d(pycolmap.Rotation3d(), [0.02, 0, 0]) * frame.rig_from_world
+    )
+    BackgroundAdjustment(earlier, pycolmap.BundleAdjustmentOptions(print_summary=False)).apply(
+        model
+    )
+    assert np.allclose(model.image(8).projection_center(), center, atol=1e-3)
 
 
 @pytest.mark.parametrize(("k", "stays"), [(-0.004, False), (-0.05, True)])
