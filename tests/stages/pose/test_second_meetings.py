@@ -7,6 +7,7 @@ import pytest
 
 from pipeline.contract import Keyframes
 from stages._geometry.transforms import invert
+from stages.pose._growing import place_mapper
 from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._growing.place_model import PlaceModel
 from stages.pose._mapping.colmap_stage import silence_colmap
@@ -105,3 +106,22 @@ def test_a_join_closes_the_loop_if_the_images_confirm_it(
     assert gap(place.model, whole) > 0.4
     whole._refine_joined(place, way[0], count - 1, np.arange(LOST, count))
     assert (gap(place.model, whole) < 0.1) == confirmed
+
+
+@pytest.mark.parametrize(("small", "again"), [(10, True), (100, False)])
+def test_large_joined_places_are_triangulated_again_and_adjusted_at_once(
+    way: tuple[Keyframes, np.ndarray],
+    whole: GrowingModels,
+    monkeypatch: pytest.MonkeyPatch,
+    small: int,
+    *,
+    again: bool,
+) -> None:
+    monkeypatch.setattr(place_mapper, "SMALL", small)
+    monkeypatch.setattr(place_mapper, "second_meeting", lambda *_, **__: None)
+    rough, count = drifted(whole, 1.03), len(whole.index)
+    place = PlaceModel(rough, 0)
+    assert gap(place.model, whole) > 0.2
+    whole._refine_joined(place, way[0], count - 1, np.arange(LOST, count))
+    assert gap(place.model, whole) < 0.1
+    assert (place.model is not rough) == again
