@@ -3,8 +3,8 @@
     python -m benchmarks.outage_replay [--film corridor] [--gap 2.5] [SEED ...]
 
 A seed chooses when the camera is connected: for 3 to 6 s, and then not for half to all of `--gap`.
-A row gives the last state of each place while the camera runs, the largest error of any state, and
-what the warnings name.
+A row gives the last state of each place while the camera moves and once it rests, the largest error
+of any state, and what the warnings name.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ os.environ |= {**SETTINGS, **os.environ}
 import numpy as np
 
 from benchmarks.live_films import Filmed, filmed
-from pipeline.contract import DecodedFrame, Event, Reader, Views, Warn
+from pipeline.contract import DecodedFrame, Event, Keyframes, Reader, Views, Warn
 from tests.support.replay import growing_keyframes, live_stages
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import FILMS
@@ -64,15 +64,25 @@ def row(film: Filmed, seed: int, gap_s: float) -> str:
     stages = live_stages(film.path, film.words, events.append)
     decode = stages["decode"].process
     stages["decode"].process = lambda source: Interrupted(decode(source), seed, gap_s)
-    for _, keyframes in growing_keyframes(film.path, stages):
+
+    def state(keyframes: Keyframes) -> str:
+        nonlocal places, most_mm
         if (views := stages["pose"].process(keyframes)) is not None:
             places = {first: text for first, text in places.items() if first not in views.index}
             error_mm = largest_error_mm(views, film)
             places[int(views.index[0])] = f"{len(views.index)}: {error_mm:.0f}"
             most_mm = max(most_mm, error_mm)
+        return ", ".join(places.values())
+
+    moving = resting = ""
+    last = None
+    for _, last in growing_keyframes(film.path, stages):
+        moving = state(last)
+    if last is not None:
+        resting = state(replace(last, resting=True))
     text = " ".join(one.text for one in events if isinstance(one, Warn))
     warned = ", ".join(name for words, name in WARNINGS.items() if words in text)
-    return f"| {seed} | {', '.join(places.values())} | {most_mm:.0f} | {warned} |"
+    return f"| {seed} | {moving} | {resting} | {most_mm:.0f} | {warned} |"
 
 
 def main() -> None:
@@ -81,8 +91,8 @@ def main() -> None:
     parser.add_argument("--film", choices=FILMS, default="corridor")
     parser.add_argument("--gap", type=float, default=2.5, metavar="S")
     options = parser.parse_args()
-    print("| seed | keyframes of each place: largest error, mm | in any state | warnings |")
-    print("|---" * 4 + "|")
+    print("| seed | keyframes of each place: largest error, mm | at rest | any state | warnings |")
+    print("|---" * 5 + "|")
     for seed in options.seeds:
         print(row(filmed(options.film), seed, options.gap), flush=True)
 

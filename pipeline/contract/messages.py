@@ -432,6 +432,8 @@ class Keyframes(SensorData):
     """Whether the stream goes on: a later message holds these keyframes and new ones."""
     full: bool = False
     """Whether there is no room for more: later messages may lack the older ones."""
+    resting: bool = False
+    """Whether the camera has added none for a while, so that work must not wait for the next."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False)

@@ -80,7 +80,12 @@ class Assembler:
         )
 
     def keyframes(
-        self, kept: list[CandidateFrame], *, growing: bool = False, full: bool = False
+        self,
+        kept: list[CandidateFrame],
+        *,
+        growing: bool = False,
+        full: bool = False,
+        resting: bool = False,
     ) -> Keyframes:
         """Return some frames as a message, whose pixels they then share."""
         size = kept[0].image.shape[:2]
@@ -118,6 +123,7 @@ class Assembler:
             velocity=self._pixels("velocity", kept),
             growing=growing,
             full=full,
+            resting=resting,
         )
 
     def snapshot(self) -> dict[str, Any]:

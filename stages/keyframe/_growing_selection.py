@@ -33,6 +33,8 @@ common, as with photographs. A frame that could not be tracked counts as that fa
 OVERDUE, SOONER = 0.15, 0.25
 """Share of the step that is enough once a keyframe is overdue, and share of the interval after
 which each of the first `FEW` is."""
+RESTING = 2
+"""Number of intervals without a keyframe after which the camera rests, and is not just slow."""
 SLOW_S, MOST_SPARSE = 1.5, 1.35
 """Time for a state of the place above which its keyframes are farther apart, and the largest
 factor: with a third more everywhere, the final F-score of an arc is .84 instead of .87."""
@@ -57,7 +59,8 @@ class GrowingSelection:
             spacing_s: Time between keyframes up to which they must be twice as far apart.
             first: Up to this many keyframes, the frames between them are still needed.
             drops: Whether room is made among the older keyframes only, so that the step stays.
-            interval_s: Time after which the newest frame is taken, if it has moved at all.
+            interval_s: Time after which the newest frame is taken, if it has moved at all. Without
+                one, the camera is never `resting`.
         """
         self._step, self._first, self._drops = step, first, drops
         self._spacing_ns = round(1e9 * spacing_s)
@@ -67,6 +70,8 @@ class GrowingSelection:
         """Whether there were too many, so that some were left out."""
         self.full = False
         """Whether the older half is dropped before the next `take` adds any."""
+        self.resting = False
+        """Whether no keyframe has been added for a while."""
         self.dropped = 0
         """Number of keyframes that were dropped."""
         self._last: CandidateFrame | None = None
@@ -76,7 +81,7 @@ class GrowingSelection:
         """Number of frames in a row that are new, and of familiar ones that may still be kept."""
         self._passed_on = 0
         self._changed = False
-        """Whether there are other keyframes than those passed on last."""
+        """Whether there are other keyframes than those passed on last, or a rest has begun."""
 
     def take(
         self, frames: list[CandidateFrame], most: int, delay_s: float = 0.0, now_ns: int = 0
@@ -111,17 +116,19 @@ class GrowingSelection:
                 was_full = False
             self.frames.append(frame)
             self._views.append(view)
-            self._changed = True
+            self._changed, self.resting = True, False
             if len(self.frames) > most or (self._drops and len(self.frames) == most):
                 self._make_room()
         self._last = last
+        if self.frames and now_ns - self.frames[-1].pts_ns >= RESTING * self._interval_ns:
+            self._changed, self.resting = self._changed or not self.resting, True
         if last is None or len(self.frames) < self._first:
             return frames
         return [frame for frame in frames if frame.index >= last.index]
 
     def due(self) -> bool:
         """Return whether the keyframes are to be passed on now."""
-        enough = self.full or len(self.frames) >= (1 + LEAST_MORE) * self._passed_on
+        enough = self.full or self.resting or len(self.frames) >= (1 + LEAST_MORE) * self._passed_on
         due = self._changed and enough
         if due:
             self._passed_on, self._changed = len(self.frames), False
@@ -135,7 +142,7 @@ class GrowingSelection:
             "step": self._step,
             "thinned": self.thinned,
             "dropped": self.dropped,
-            "updated": [self._passed_on, self._changed, self.full],
+            "updated": [self._passed_on, self._changed, self.full, self.resting],
             "loop": [self._new, self._closing],
         }
 
@@ -145,7 +152,7 @@ class GrowingSelection:
         self._views = [Appearance(frame) for frame in self.frames]
         self._last = None if state["last"] is None else frames[state["last"]]
         self._step, self.thinned, self.dropped = state["step"], state["thinned"], state["dropped"]
-        self._passed_on, self._changed, self.full = state["updated"]
+        self._passed_on, self._changed, self.full, self.resting = state["updated"]
         self._new, self._closing = state["loop"]
 
     def _far_enough(self, frame: CandidateFrame, last: CandidateFrame, steps: float) -> bool:

@@ -81,7 +81,8 @@ class Config(Options):
         gt=0,
         le=3600,
         description="while a place grows, a camera that moves slowly gives a keyframe after this "
-        "time already, so that what it sees is soon in the cloud",
+        "time already, so that what it sees is soon in the cloud; after twice the time without "
+        "one, pending loops, joins and checks are done",
     )
     min_tracked: float = Field(
         0.65, ge=0, le=1, description="a keyframe is due when fewer points than this are followed"
@@ -114,7 +115,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 8
+    version = 9
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -149,7 +150,8 @@ class Model(Stage[Config]):
         """Track points through the clip and select its keyframes.
 
         Returns:
-            The keyframes so far, if some are new and a later stage takes a place that grows.
+            The keyframes so far, if a later stage takes a place that grows, and some are new or the
+            camera has come to rest.
         """
         self._assembler.begin_clip(frames, overlay)
         for t in range(len(frames.images)):
@@ -180,10 +182,11 @@ class Model(Stage[Config]):
                     f"no parallax yet: the camera hardly moved in its first {PATIENCE_S:.0f} s; "
                     "its place begins to grow when it moves sideways"
                 )
-        if not self._growing.due():
+        so_far = self._growing
+        if not so_far.due():
             return None
         return self._assembler.keyframes(
-            self._growing.frames, growing=True, full=self._growing.full
+            so_far.frames, growing=True, full=so_far.full, resting=so_far.resting
         )
 
     def finish(self) -> Keyframes:

@@ -89,7 +89,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 42
+    version = 43
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:
@@ -272,7 +272,7 @@ class Odometry(StructureFromMotion[C]):
         archived = model is not None
         if model is None and (model := self._shortened()) is None:
             model = self._models.here
-            if model is None or not self._grown(model):
+            if model is None or not (keyframes.resting or self._grown(model)):
                 return None
         if not exact:
             model = self._models.refined(model, keyframes)

@@ -100,7 +100,7 @@ class Doubts:
         """Return the warning about a state; empty if it agrees with its images.
 
         The newest images only raise a suspicion: the whole model decides, as it does at the end.
-        The text stays the same for as long as it holds.
+        It is also examined when the camera rests. The text stays the same for as long as it holds.
         """
         index = shown.index[np.sort(model.reg_image_ids()) - 1]
         if index[0] != self._first:
@@ -116,7 +116,8 @@ class Doubts:
                 or agreement(posed_features(model, arrays.newest(new + before)), pairs).doubtful
             )
         due = WHOLE_SHARE if self._suspect else UNSUSPECTED_SHARE
-        if len(index) >= LEAST_IMAGES and np.mean(index > self._examined_whole) >= due:
+        share = np.mean(index > self._examined_whole)
+        if len(index) >= LEAST_IMAGES and (shown.resting or share >= due):
             self._examined_whole, self._suspect = int(index[-1]), False
             verdict = agreement(posed_features(model, arrays), pairs)
             if not verdict.doubtful:

@@ -3,7 +3,8 @@
 A keyframe joins the model that it shares most points with. Where it joins none for long, the camera
 is at another place, of which another model begins; once matches connect two models, they become
 one. Features, matches and models are kept, and so a keyframe takes little more time in a large
-place than in a small one. The result depends on the keyframes, not on how many arrive together.
+place than in a small one. The result depends on the keyframes and on where the camera rests, not on
+how many arrive together.
 """
 
 from __future__ import annotations
@@ -211,10 +212,13 @@ class GrowingModels(PlaceMapper):
         self._correct_features(keyframes)
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
-            if known and not self._split(keyframes, row) and len(self._places) > 1:
+            split = known and self._split(keyframes, row)
+            if known and not split and row >= self._tried_join_at + JOINED_AGAIN:
                 self._join(keyframes, row)
             tick()
-        if not keyframes.growing:
+        if keyframes.resting and self._places:
+            self._catch_up(keyframes, len(self.index) - 1)
+        if keyframes.resting or not keyframes.growing:
             for place in self._places:
                 self._apply_adjustment(place, keyframes, len(self.index) - 1)
                 if place.turned:
@@ -303,6 +307,7 @@ class GrowingModels(PlaceMapper):
         if now != list(range(len(now))):
             self._smooth = SmoothedImages()
             self._recorded, self.pairs = renumbered(self._recorded, self.pairs, now, len(number))
+            self._tried_join_at = max([0, *now[: self._tried_join_at + 1]])
             self._readouts.forget(keyframes)
             self._correct_features(keyframes)
             self._places = [
@@ -568,6 +573,12 @@ class GrowingModels(PlaceMapper):
             if not self._register_earlier(place, keyframes, earlier, row):
                 break
 
+    def _catch_up(self, keyframes: Keyframes, row: int) -> None:
+        """Do what would wait for the keyframes after the newest."""
+        if row > self._tried_join_at:
+            self._join(keyframes, row)
+        self._refine_loop(self._places[-1], keyframes, row)
+
     def _split(self, keyframes: Keyframes, row: int) -> bool:
         """Make the newest shot a place of its own if it was joined wrongly; return True if so."""
         place, rows = self._places[-1], np.arange(len(self.index))
@@ -589,8 +600,6 @@ class GrowingModels(PlaceMapper):
 
     def _join(self, keyframes: Keyframes, row: int) -> None:
         """Join the place where the camera is with another one that matches, if they are one."""
-        if row < self._tried_join_at + JOINED_AGAIN:
-            return
         here, pairs = self._places[-1], pairs_until(self.pairs, row)
         for place in self._places[:-1]:
             smaller, larger = sorted((place, here), key=lambda one: len(one.rows))

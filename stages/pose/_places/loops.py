@@ -151,10 +151,15 @@ def drifted_loop(
     )
 
 
+def revisits(pairs: list[Pair]) -> set[int]:
+    """Return the keyframes that match one from long before."""
+    return {pair.j for pair in pairs if pair.j - pair.i > LOOP}
+
+
 def has_come_back(pairs: list[Pair], row: int) -> bool:
     """Return whether matches with keyframes from long before began `LOOP_WAIT` before this one."""
-    revisits = {pair.j for pair in pairs if pair.j - pair.i > LOOP}
-    return row - LOOP_WAIT in revisits and row - LOOP_WAIT - 1 not in revisits
+    rows = revisits(pairs)
+    return row - LOOP_WAIT in rows and row - LOOP_WAIT - 1 not in rows
 
 
 def jumps(model: pycolmap.Reconstruction, pairs: list[Pair], row: int) -> bool:

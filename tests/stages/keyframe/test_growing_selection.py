@@ -83,6 +83,25 @@ def test_a_camera_that_stops_gives_one_more_keyframe() -> None:
     assert len(stopped.frames) == len(plain.frames) + 1
 
 
+@pytest.mark.parametrize(("interval_s", "rests"), [(None, 0), (0.5, 2)])
+def test_each_rest_is_passed_on_once_with_all_keyframes(
+    interval_s: float | None, rests: int
+) -> None:
+    """Of so many keyframes, a single new one is not due."""
+    steps = np.repeat([1, 0, 1, 0], [130, 30, 1, 30])
+    frames, passed = walk(STEP * np.cumsum(steps)), list[tuple[int, int]]()
+    selection = GrowingSelection(step=STEP, spacing_s=0, first=4, interval_s=interval_s)
+    for n, frame in enumerate(frames):
+        selection.take(frames[: n + 1], 1000, now_ns=frame.pts_ns)
+        if selection.due() and selection.resting:
+            passed.append((n, len(selection.frames)))
+        state = selection.snapshot({one: n for n, one in enumerate(frames)})
+        if n % 20 == 0:
+            selection = GrowingSelection(step=STEP, spacing_s=0, first=4, interval_s=interval_s)
+            selection.restore(state, frames)
+    assert passed == [(139, 130), (170, 131)][:rests]
+
+
 @pytest.mark.parametrize("drops", [False, True])
 def test_a_slow_camera_has_room_for_as_long_a_way(drops: bool) -> None:
     selection = followed(np.arange(240) * STEP / 10, 40, interval_s=0.3, drops=drops)

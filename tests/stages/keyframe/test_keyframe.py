@@ -206,6 +206,15 @@ def test_updates_begin_with_the_same_keyframes() -> None:
     assert len(last.index) > len(passed[0].index)
 
 
+@pytest.mark.parametrize(("step_px", "rests"), [(0.0, 1), (1.0, 0)])
+def test_an_update_says_that_the_camera_rests(step_px: float, rests: int) -> None:
+    stage = parallax.Model(parallax.Config(interval_s=0.5))
+    stage.open(Context(grows=True))
+    updates = [stage.process(*part) for part in clips(step_px, 100)]
+    assert sum(update.resting for update in updates if update is not None) == rests
+    assert not stage.finish().resting
+
+
 @pytest.mark.parametrize(("step_px", "said"), [(0.0, 1), (1.0, 0)])
 def test_a_camera_that_stands_still_is_reported_once(step_px: float, said: int) -> None:
     events: list[object] = []
