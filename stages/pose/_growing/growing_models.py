@@ -216,13 +216,8 @@ class GrowingModels(PlaceMapper):
             if known and not split and row >= self._tried_join_at + JOINED_AGAIN:
                 self._join(keyframes, row)
             tick()
-        if keyframes.resting and self._places:
+        if self._places and (keyframes.resting or not keyframes.growing):
             self._catch_up(keyframes, len(self.index) - 1)
-        if keyframes.resting or not keyframes.growing:
-            for place in self._places:
-                self._apply_adjustment(place, keyframes, len(self.index) - 1)
-                if place.turned:
-                    self._extend_back(place, keyframes, len(self.index) - 1, len(self.index))
 
     def refined(self, model: Any, keyframes: Keyframes) -> pycolmap.Reconstruction:
         """Refine one of the models as a whole, and return what replaces it."""
@@ -577,7 +572,12 @@ class GrowingModels(PlaceMapper):
         """Do what would wait for the keyframes after the newest."""
         if row > self._tried_join_at:
             self._join(keyframes, row)
-        self._refine_loop(self._places[-1], keyframes, row)
+        if keyframes.resting:
+            self._refine_loop(self._places[-1], keyframes, row)
+        for place in self._places:
+            self._apply_adjustment(place, keyframes, row)
+            if place.turned:
+                self._extend_back(place, keyframes, row, row + 1)
 
     def _split(self, keyframes: Keyframes, row: int) -> bool:
         """Make the newest shot a place of its own if it was joined wrongly; return True if so."""

@@ -58,9 +58,8 @@ def keyframes_at(film: Staged, *shots: list[int]) -> Keyframes:
     return keyframes(np.stack(images), shot=shot)
 
 
-def walked(film: Staged, *shots: list[int]) -> tuple[GrowingModels, list[float]]:
-    """Return the places that some frames give, and the largest error of a camera in each, m."""
-    models = GrowingModels(
+def as_live() -> GrowingModels:
+    return GrowingModels(
         features=LIVE_FEATURES,
         adaptive=True,
         overlap=4,
@@ -69,6 +68,11 @@ def walked(film: Staged, *shots: list[int]) -> tuple[GrowingModels, list[float]]
         exact=True,
         seed=0,
     )
+
+
+def walked(film: Staged, *shots: list[int]) -> tuple[GrowingModels, list[float]]:
+    """Return the places that some frames give, and the largest error of a camera in each, m."""
+    models = as_live()
     models.add(keyframes_at(film, *shots))
     frames, errors = np.concatenate(shots), []
     for model in models.all:

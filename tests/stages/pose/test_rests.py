@@ -16,7 +16,7 @@ from stages.pose._places.loops import LOOP
 from tests.stages.pose.test_doubts import FPS, filmed
 from tests.stages.pose.test_growing_models import poses
 from tests.stages.pose.test_loops import until, walk_there_and_back
-from tests.stages.pose.test_outages import ONLY_A_FAR_WALL, keyframes_at, walked
+from tests.stages.pose.test_outages import ONLY_A_FAR_WALL, as_live, keyframes_at
 from tests.support.scenes import trajectory_error
 from tests.support.scenes.live import corridor
 from tests.support.scenes.rooms_in_a_row import rooms_in_a_row
@@ -57,15 +57,19 @@ def test_a_loop_is_adjusted_if_the_camera_stops_where_it_began(
 def apart(monkeypatch: pytest.MonkeyPatch) -> tuple[GrowingModels, Keyframes]:
     """Return two places whose join is put off, and their keyframes."""
     monkeypatch.setattr(growing_models, "JOINED_AGAIN", 100)
-    film = corridor()
-    models, _ = walked(film, *ONLY_A_FAR_WALL)
+    shown = keyframes_at(corridor(), *ONLY_A_FAR_WALL)
+    models = as_live()
+    models.add(replace(shown, growing=True))
     assert len(models.all) == 2
-    return models, keyframes_at(film, *ONLY_A_FAR_WALL)
+    return models, shown
 
 
-def test_a_join_is_not_put_off_any_longer(apart: tuple[GrowingModels, Keyframes]) -> None:
+@pytest.mark.parametrize("ends", [False, True])
+def test_a_join_is_not_put_off_any_longer(
+    apart: tuple[GrowingModels, Keyframes], *, ends: bool
+) -> None:
     models, shown = apart
-    models.add(at_rest(shown))
+    models.add(shown if ends else at_rest(shown))
     assert len(models.all) == 1
 
 
