@@ -63,15 +63,18 @@ class Config(Options):
         description="how the pose matrices are read: as their format defines them, inverse (they "
         "are world-to-camera), flipped (y and z axes of the camera), or both",
     )
-    scale: float = Field(
-        1.0, gt=0, description="factor on the positions of the cameras, to give them in meters"
+    scale: float | None = Field(
+        None,
+        gt=0,
+        description="factor on the positions of the cameras, to give them in meters; 1: they are "
+        "in meters, although their format does not say so",
     )
 
 
 class Model(ColmapStage[Config]):
     """Uses the poses of the source."""
 
-    version = 2
+    version = 3
 
     def process(self, keyframes: Keyframes) -> Views:
         """Triangulate sparse points between the given poses.
@@ -83,7 +86,7 @@ class Model(ColmapStage[Config]):
         posed = _with_poses(keyframes)
         assert posed.T_world_camera is not None
         poses = READINGS[self.config.reading](posed.T_world_camera).copy()
-        poses[:, :3, 3] *= self.config.scale
+        poses[:, :3, 3] *= self.config.scale or 1
         missing = ~np.isin(keyframes.index, posed.index)
         if missing.any():
             self.warn(
@@ -106,7 +109,7 @@ class Model(ColmapStage[Config]):
         model = triangulate(
             fill_database(features, cameras, pairs), invert(poses), seed=self.context.seed
         )
-        metric = keyframes.metric or self.config.scale != 1
+        metric = keyframes.metric or self.config.scale is not None
         views = views_from(
             model,
             posed,
@@ -185,8 +188,8 @@ class Model(ColmapStage[Config]):
         self.lost(
             "poses in meters",
             f"the given positions are {times:.3g} times as large as the sensor's depth says "
-            f"({known.sum()} points): set pose.scale={self.config.scale / times:.3g}, or correct "
-            "decode.depth_per_m",
+            f"({known.sum()} points): set pose.scale={(self.config.scale or 1) / times:.3g}, or "
+            "correct decode.depth_per_m",
         )
         return replace(views, scale="arbitrary")
 

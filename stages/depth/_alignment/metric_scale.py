@@ -60,8 +60,8 @@ def units_per_m(
         if scale is None:
             raise PartNotMade(
                 "the poses have arbitrary scale, and too few of their sparse points have depth "
-                f"from {what} to estimate its scale; use poses in meters (pose.model=given), or "
-                "depth.model=multiview"
+                f"from {what} to estimate its scale; use poses in meters (pose.model=given, with "
+                "pose.scale if their format has no unit), or depth.model=multiview"
             )
         stage.measure("depth_units_per_m", scale)
     residual = residual_of(depth, [some.divided(scale) for some in anchors])

@@ -444,7 +444,9 @@ def triangulate(
         rows: Images with a pose, int64 [K]; None if it is all of them.
     """
     ids = [i + 1 for i in range(len(T_camera_world))] if rows is None else (rows + 1).tolist()
-    cache = pycolmap.DatabaseCache.create(database, pycolmap.DatabaseCacheOptions())
+    # Also those without matches, such as of a blank wall.
+    loading = pycolmap.DatabaseCacheOptions(load_all_images=True)
+    cache = pycolmap.DatabaseCache.create(database, loading)
     model = pycolmap.Reconstruction()
     model.load(cache)
     for image_id, pose in zip(ids, T_camera_world, strict=True):

@@ -17,7 +17,7 @@ from pipeline.contract import Array
 from stages._geometry.pure_rotation import fit_rotation_zoom
 from stages.pose._matching.epipolar import sampson
 from stages.pose._matching.features import Features
-from stages.pose._matching.pairs import Pair
+from stages.pose._matching.pairs import MIN_INLIERS, Pair
 
 __all__ = ["ParallaxEvidence", "has_parallax", "parallax_evidence"]
 
@@ -65,6 +65,8 @@ def parallax_evidence(
     focal_px: float | None,
 ) -> ParallaxEvidence:
     """Fit rotation and zoom to the matches of about 30 pairs, spread evenly over all."""
+    # A join or a late mask may leave a pair too few to tell noise from parallax.
+    pairs = [pair for pair in pairs if len(pair.inliers) >= MIN_INLIERS]
     if not pairs:
         return ParallaxEvidence()
     least_px = max(0.5, LEAST * max(size))

@@ -1,6 +1,7 @@
 """Poses against rendered truth, and every reason for which there are none."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -12,6 +13,8 @@ from stages._geometry.transforms import invert, project
 from stages.pose import colmap, given
 from stages.pose._matching.failure_reasons import left_out, listed
 from stages.pose._matching.features import Features, extract, match
+from stages.pose._matching.pairs import Pair
+from stages.pose._matching.parallax import parallax_evidence
 from tests.support.scenes import Truth, alone, trajectory_error
 
 
@@ -136,6 +139,14 @@ def test_a_turn_or_zoom_is_no_parallax(label):
     assert text.endswith("reconstruction needs a camera that moves sideways")
 
 
+def test_pairs_with_a_few_matches_left_are_no_evidence():
+    """Seven matches have three epipolar geometries."""
+    random = np.random.default_rng(0)
+    features = [SimpleNamespace(xy=random.uniform(0, 99, (9, 2))) for _ in range(2)]
+    pairs = [Pair(i=0, j=1, inliers=np.tile(np.arange(n), (2, 1)).T) for n in range(1, 10)]
+    assert parallax_evidence(pairs, features, (100, 100), None).pairs == 0
+
+
 def test_a_still_camera_is_no_parallax():
     text = reason(keyframes_of(alone("object-moving", seed=1, seconds=1.0), 6))
     assert text.startswith("no parallax: the camera stands still (")
@@ -230,6 +241,25 @@ def test_given_poses_triangulate_points_at_the_true_depth(film):
         relative.append(np.abs(z / film.depth(row)[line, column] - 1))
     assert np.median(np.concatenate(relative)) < 0.02
     assert len(views.points) > 200
+
+
+@pytest.mark.parametrize("blank", [[3], [*range(10)]], ids=["one", "all"])
+def test_given_keeps_keyframes_without_matches(film, blank):
+    rows = np.arange(0, 60, 6)
+    what = keyframes_of(film, 6, intrinsics=film.K[rows], T_world_camera=film.T_world_camera[rows])
+    images = what.images.copy()
+    images[blank] = 128
+    views, events = pose(replace(what, images=images), given)
+    np.testing.assert_allclose(views.T_world_camera, what.T_world_camera, atol=1e-9)
+    warned = any(isinstance(e, Warn) and e.text.startswith("no sparse points") for e in events)
+    assert warned == (len(blank) > 1)
+
+
+@pytest.mark.parametrize(("scale", "unit"), [(None, "arbitrary"), (1, "metric")])
+def test_given_poses_can_be_declared_to_be_in_meters(film, scale, unit):
+    rows = np.arange(0, 60, 20)
+    what = keyframes_of(film, 20, intrinsics=film.K[rows], T_world_camera=film.T_world_camera[rows])
+    assert pose(what, given, scale=scale)[0].scale == unit
 
 
 def test_given_leaves_out_keyframes_without_a_pose(film):
