@@ -348,6 +348,6 @@ def test_object_moving_alone_moves_the_ball_before_a_camera_at_rest():
 
 def test_a_point_behind_a_wall_has_a_possible_light() -> None:
     solids = solids_of(furnish(0))
-    albedo, behind = np.ones((len(solids.kind), 3)), np.array([[-3.1, -0.5, 0.0]])
+    albedo, behind = np.ones((len(solids.kind), 3)), np.array([[-4.0, -0.5, 0.0]])
     light = irradiance(solids, albedo, behind, np.array([[-1.0, 0.0, 0.0]]), seed=0)
     assert ((light >= 0) & (light < 2)).all()

@@ -37,7 +37,6 @@ def at_rest(keyframes: Keyframes) -> Keyframes:
 def test_a_loop_is_adjusted_if_the_camera_stops_where_it_began(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without the rest, the path is 0.11 % off."""
     for module in (growing_models, place_mapper):
         monkeypatch.setattr(module, "SMALL", 30)
     shown, true = walk_there_and_back(rooms_in_a_row((11, 12), 320))
@@ -48,9 +47,12 @@ def test_a_loop_is_adjusted_if_the_camera_stops_where_it_began(
     before = poses(models)
     models.add(at_rest(until(shown, LOOP)))
     assert np.array_equal(poses(models), before), "there is no loop yet"
-    models.add(until(shown, 49))
-    models.add(at_rest(until(shown, 49)))
-    assert trajectory_error(poses(models), true[:49]).percent < 0.04
+    models.add(until(shown, 45))
+    # No adjustment happens to be due when the camera is back.
+    for name in ("GROWN", "REFINED_SHARE"):
+        monkeypatch.setattr(growing_models, name, 10)
+    models.add(at_rest(until(shown, 50)))
+    assert trajectory_error(poses(models), true[:50]).percent < 0.04
 
 
 @pytest.fixture
