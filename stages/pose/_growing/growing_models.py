@@ -212,9 +212,8 @@ class GrowingModels(PlaceMapper):
         self._correct_features(keyframes)
         for row in new.tolist():
             known = self._register(keyframes, row) or self._begin(keyframes, row)
-            split = known and self._split(keyframes, row)
-            if known and not split and row >= self._tried_join_at + JOINED_AGAIN:
-                self._join(keyframes, row)
+            if known and not self._split(keyframes, row):
+                self._join(keyframes, row, JOINED_AGAIN)
             tick()
         if self._places and (keyframes.resting or not keyframes.growing):
             self._catch_up(keyframes, len(self.index) - 1)
@@ -570,8 +569,7 @@ class GrowingModels(PlaceMapper):
 
     def _catch_up(self, keyframes: Keyframes, row: int) -> None:
         """Do what would wait for the keyframes after the newest."""
-        if row > self._tried_join_at:
-            self._join(keyframes, row)
+        self._join(keyframes, row, 1)
         if keyframes.resting:
             self._refine_loop(self._places[-1], keyframes, row)
         for place in self._places:
@@ -598,8 +596,10 @@ class GrowingModels(PlaceMapper):
                 self._places.append(part)
         return True
 
-    def _join(self, keyframes: Keyframes, row: int) -> None:
-        """Join the place where the camera is with another one that matches, if they are one."""
+    def _join(self, keyframes: Keyframes, row: int, wait: int) -> None:
+        """Try to join the camera's place with another, `wait` keyframes after the last attempt."""
+        if len(self._places) < 2 or row < self._tried_join_at + wait:
+            return
         here, pairs = self._places[-1], pairs_until(self.pairs, row)
         for place in self._places[:-1]:
             smaller, larger = sorted((place, here), key=lambda one: len(one.rows))

@@ -45,6 +45,7 @@ __all__ = [
     "plausible",
     "recent_end",
     "returns_to",
+    "revisits",
     "too_short",
     "twins_warning",
     "without_early_end",

@@ -239,12 +239,10 @@ def test_an_image_that_was_added_meanwhile_is_located_among_the_adjusted_points(
     earlier = pycolmap.Reconstruction(model)
     earlier.deregister_frame(8)
     center, frame = np.array(model.image(8).projection_center()), model.image(8).frame
-    frame.rig_from_world = (
-        pycolmap.Rigid3d(pycolmap.Rotation3d(), [0.02, 0, 0]) * frame.rig_from_world
-    )
-    BackgroundAdjustment(earlier, pycolmap.BundleAdjustmentOptions(print_summary=False)).apply(
-        model
-    )
+    aside = pycolmap.Rigid3d(pycolmap.Rotation3d(), [0.02, 0, 0])
+    frame.rig_from_world = aside * frame.rig_from_world
+    options = pycolmap.BundleAdjustmentOptions(print_summary=False)
+    BackgroundAdjustment(earlier, options).apply(model)
     assert np.allclose(model.image(8).projection_center(), center, atol=1e-3)
 
 
