@@ -37,6 +37,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="*", default=[])
     parser.add_argument("--step", type=int, default=3, help="keyframes that arrive together")
     parser.add_argument("--growth", type=float, default=2, help="pose.growth; a camera has 1")
+    parser.add_argument("--refine", action="store_true", help="pose.refine, as for a camera")
     arguments = parser.parse_args()
     print("| source | posed while it runs | error | CPU s a keyframe | error at the end | CPU s |")
     print("|---|---|---|---|---|---|", flush=True)
@@ -47,7 +48,7 @@ def main() -> None:
         # An absolute path stays as it is.
         keyframes, _ = keyframes_of(str(DATA / case.uri), Context(), **every)
         truth, count = case.truth(keyframes), len(keyframes.index)
-        model = odometry.Model(odometry.Config(growth=arguments.growth))
+        model = odometry.Model(odometry.Config(growth=arguments.growth, refine=arguments.refine))
         model.open(Context())
 
         def error(views: Views, truth=truth, keyframes=keyframes) -> float:

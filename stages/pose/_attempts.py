@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Self
 
 import numpy as np
 
@@ -15,6 +16,7 @@ from stages.pose._mapping.baselines import turns_on_the_spot
 from stages.pose._matching.features import Features
 from stages.pose._matching.pairs import Pair
 from stages.pose._matching.parallax import ParallaxEvidence
+from stages.pose._matching.patch_alignment import RADIUS_PX
 
 pycolmap = later("pycolmap")
 
@@ -31,6 +33,16 @@ class MatchedKeyframes:
     features: list[Features]
     pairs: list[Pair]
     evidence: ParallaxEvidence
+    radius_px: int = RADIUS_PX
+    """Radius of the patches that refine these features."""
+
+    @classmethod
+    def of(cls, models: GrowingModels, keyframes: Keyframes, evidence: ParallaxEvidence) -> Self:
+        """Return what growing models of some keyframes were made from."""
+        radius_px = models.patch_radius_px(keyframes)
+        return cls(
+            features=models.features, pairs=models.pairs, evidence=evidence, radius_px=radius_px
+        )
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -229,7 +229,7 @@ class Odometry(StructureFromMotion[C]):
             yield from islice(mappings, 1 if count > MOST_MAPPED else None)
             return
         evidence = models.evidence(keyframes, pairs_with_baseline(models.all[0], models.pairs))
-        matched = MatchedKeyframes(features=models.features, pairs=models.pairs, evidence=evidence)
+        matched = MatchedKeyframes.of(models, keyframes, evidence)
         grown = Attempt(matched=matched, models=models.all, masked=masked, turned=models.turned)
         enough = enough_views(grown.views, count)
         # Other strategies would take a zoom for a step ahead.

@@ -323,9 +323,8 @@ class StructureFromMotion(ReportingStage[C]):
     ) -> tuple[pycolmap.Reconstruction, Agreement]:
         """Run the final adjustment of the largest model, and compare it with the images."""
         mapped = max(attempt.models[0].num_points3D(), 1)
-        adjusted = partial(
-            adjust, keyframes=keyframes, refine_intrinsics=refines, keep_narrow=attempt.turned
-        )
+        aligned = partial(adjust, keyframes=keyframes, radius_px=attempt.matched.radius_px)
+        adjusted = partial(aligned, refine_intrinsics=refines, keep_narrow=attempt.turned)
         model, seed = adjusted(attempt.models[0]), self.context.seed
         other = better_plane(model, loss_scale_px(model), refine_intrinsics=refines, seed=seed)
         model = model if other is None else adjusted(other)
@@ -336,7 +335,7 @@ class StructureFromMotion(ReportingStage[C]):
         if refines:
             return model, verdict
         # Keeps the given intrinsics as well, unless the images contradict them.
-        refined = adjust(pycolmap.Reconstruction(model), keyframes, refine_intrinsics=True)
+        refined = aligned(pycolmap.Reconstruction(model), refine_intrinsics=True)
         return model, verdict.with_refined(posed_features(refined))
 
     def _other_ways(
@@ -404,7 +403,7 @@ class StructureFromMotion(ReportingStage[C]):
         models.add(keyframes, known, self._counter(0, 1, len(keyframes.index)))
         if not (models.turned or models.readouts):
             return Attempt(matched=matched, models=[])
-        matched = replace(matched, features=models.features, pairs=models.pairs)
+        matched = MatchedKeyframes.of(models, keyframes, matched.evidence)
         return replace(
             attempt, matched=matched, models=models.all, turned=models.turned, grown=models
         )

@@ -35,23 +35,30 @@ def sample_points(arrays: ModelArrays, wanted: int, least: int) -> Array | None:
 
 
 def submodel(
-    model: pycolmap.Reconstruction, arrays: ModelArrays, points: Array, *, own: bool = False
+    model: pycolmap.Reconstruction,
+    arrays: ModelArrays,
+    points: Array,
+    *,
+    own: bool = False,
+    new_ids: Array | None = None,
 ) -> pycolmap.Reconstruction:
     """Return a copy of a model with the images of `arrays`, and these rows of their points.
 
     With `own`, each image has a camera of its own; COLMAP cannot change that of an image.
+    `new_ids`, ascending, int64 [V], replace the ids of the images.
     """
-    ids = arrays.image_id.tolist()
-    features, cameras = [Features.none()] * ids[-1], [model.image(ids[0]).camera] * ids[-1]
-    for image_id, xy in zip(ids, arrays.xy, strict=True):
+    images = [model.image(image_id) for image_id in arrays.image_id.tolist()]
+    ids = (arrays.image_id if new_ids is None else new_ids).tolist()
+    features, cameras = [Features.none()] * ids[-1], [images[0].camera] * ids[-1]
+    for image_id, image, xy in zip(ids, images, arrays.xy, strict=True):
         features[image_id - 1] = replace(features[image_id - 1], xy=xy)
-        cameras[image_id - 1] = camera = copy(model.image(image_id).camera)
+        cameras[image_id - 1] = camera = copy(image.camera)
         if own:
             camera.camera_id, camera.has_prior_focal_length = ZOOMED + image_id, False
     other = pycolmap.Reconstruction()
     other.load(fill_cache(features, cameras, []))
-    for image_id in ids:
-        other.frame(image_id).rig_from_world = model.image(image_id).cam_from_world()
+    for image_id, image in zip(ids, images, strict=True):
+        other.frame(image_id).rig_from_world = image.cam_from_world()
         other.register_frame(image_id)
     tracks = {point: pycolmap.Track() for point in points.tolist()}
     observed = np.column_stack(arrays.observations()[:3])

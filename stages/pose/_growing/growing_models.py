@@ -318,6 +318,8 @@ class GrowingModels(PlaceMapper):
             return None
         if place.adjustment is not None:
             place.adjustment.apply(place.model)
+        if left.all():
+            return place.renumbered(rows)
         model = self._model(keyframes, rows[left], place.T_camera_world[left])
         refined_at = min(place.refined_at, int(left.sum()))
         moved = replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)

@@ -91,6 +91,10 @@ class PlaceMapper:
         """
         return self._always_exact or self._has_turned or self._readouts.has_offsets
 
+    def patch_radius_px(self, keyframes: Keyframes) -> int:
+        """Return the radius of the patches that refine the `features`, see `LARGE_PX`."""
+        return 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
+
     def _with_turns(self, place: PlaceModel, keyframes: Keyframes) -> PlaceModel:
         """Return a place that was made from its poses, with the points of its turns added."""
         if place.turned:
@@ -356,7 +360,7 @@ class PlaceMapper:
         mapper.close()
 
     def _refine_observations(self, place: PlaceModel, keyframes: Keyframes) -> float:
-        radius = 2 * RADIUS_PX if self._front_end is None and is_large(keyframes) else RADIUS_PX
+        radius = self.patch_radius_px(keyframes)
         return refine_observations(
             place.model, keyframes.images, place.refined, self._smooth, radius, self.readouts
         )

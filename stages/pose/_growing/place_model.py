@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -14,6 +14,7 @@ from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._calibration.principal_point import better_camera, has_turned
 from stages.pose._calibration.right_angles import assume_right_angle, assume_usual_lens
+from stages.pose._calibration.submodels import submodel
 from stages.pose._mapping.adjustment import (
     LOSS_SCALE_PX,
     ROUGHLY_CONVERGED,
@@ -26,7 +27,7 @@ from stages.pose._mapping.background_adjustment import BackgroundAdjustment
 from stages.pose._mapping.cameras import clear_distortion, distortion_of
 from stages.pose._mapping.focal_length import determines_focal_length, focal_share, has_diverged
 from stages.pose._mapping.mapper import MAX_DISTORTION
-from stages.pose._mapping.model_arrays import poses_of
+from stages.pose._mapping.model_arrays import ModelArrays, poses_of
 from stages.pose._mapping.near_points import remove_near_points
 
 pycolmap = later("pycolmap")
@@ -116,6 +117,18 @@ class PlaceModel:
         scale = apart[1] / apart[0]
         t = T_world_camera[0, :3, 3] - scale * R @ now[0, :3, 3]
         self.model.transform(pycolmap.Sim3d(scale, pycolmap.Rotation3d(R), t))
+
+    def renumbered(self, rows: Array) -> PlaceModel:
+        """Return a copy whose keyframes have other `rows`, ascending, int64 [V].
+
+        Its points stay. Triangulated again, they would include wrong matches that were rejected
+        while it grew: measured on 67 places of walks with outages, the errors were 15 % larger.
+        """
+        arrays = ModelArrays.of(self.model)
+        model = submodel(self.model, arrays, np.arange(len(arrays.points)), new_ids=rows + 1)
+        ids = dict(zip(arrays.image_id.tolist(), (rows + 1).tolist(), strict=True))
+        refined = {ids[old]: kept.copy() for old, kept in self.refined.items() if old in ids}
+        return replace(self, model=model, refined=refined, adjustment=None)
 
     def take_out(self, rows: list[int]) -> None:
         """Remove some keyframes, so that they can be added with other cameras."""

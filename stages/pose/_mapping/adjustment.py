@@ -15,6 +15,7 @@ from pipeline.errors import later
 from stages.pose._mapping.cameras import cameras_for
 from stages.pose._mapping.focal_length import keeps_focal_length
 from stages.pose._mapping.refinement import refine_observations
+from stages.pose._matching.patch_alignment import RADIUS_PX
 
 pycolmap = later("pycolmap")
 
@@ -88,6 +89,7 @@ def adjust(
     *,
     refine_intrinsics: bool,
     keep_narrow: bool = False,
+    radius_px: int = RADIUS_PX,
 ) -> pycolmap.Reconstruction:
     """Return a model with observations, poses, points and intrinsics refined jointly.
 
@@ -99,8 +101,9 @@ def adjust(
         keyframes: Images and given intrinsics.
         refine_intrinsics: Whether focal length and distortion may change.
         keep_narrow: Whether points are kept however small their triangulation angle is.
+        radius_px: Radius of the patches that refine the observations.
     """
-    refine_observations(model, keyframes.images)
+    refine_observations(model, keyframes.images, radius_px=radius_px)
     unknown = keyframes.intrinsics is None
     solve(model, steps=ROUGH_STEPS, refine_intrinsics=refine_intrinsics, keep_prior=unknown)
     scale_px = loss_scale_px(model)
