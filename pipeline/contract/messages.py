@@ -433,7 +433,7 @@ class Keyframes(SensorData):
     full: bool = False
     """Whether there is no room for more: later messages may lack the older ones."""
     resting: bool = False
-    """Whether the camera has added none for a while, so that work must not wait for the next."""
+    """Whether the camera was lost or has added none for a while: work must not wait for more."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False)

@@ -60,7 +60,7 @@ class GrowingSelection:
             first: Up to this many keyframes, the frames between them are still needed.
             drops: Whether room is made among the older keyframes only, so that the step stays.
             interval_s: Time after which the newest frame is taken, if it has moved at all. Without
-                one, the camera is never `resting`.
+                one, the camera is only `resting` when it is lost.
         """
         self._step, self._first, self._drops = step, first, drops
         self._spacing_ns = round(1e9 * spacing_s)
@@ -84,7 +84,7 @@ class GrowingSelection:
         """Whether there are other keyframes than those passed on last, or a rest has begun."""
 
     def take(
-        self, frames: list[CandidateFrame], most: int, delay_s: float = 0.0, now_ns: int = 0
+        self, frames: list[CandidateFrame], most: int, delay_s: float = 0.0, now_ns: float = 0
     ) -> list[CandidateFrame]:
         """Choose keyframes among new frames; return the frames that are still needed.
 
@@ -92,7 +92,7 @@ class GrowingSelection:
             frames: Frames in order; those before the last call's may be missing.
             most: Largest number of keyframes.
             delay_s: How long a state of the place takes while the next one waits.
-            now_ns: Time that the stream has reached.
+            now_ns: Time that the stream has reached; infinite if the camera was lost.
         """
         sparser = min(max(delay_s / SLOW_S, 1.0), MOST_SPARSE)
         last, was_full = self._last, self.full
@@ -166,7 +166,7 @@ class GrowingSelection:
             steps = 0.5
         return frame.way - last.way >= 0.999 * steps * self._step
 
-    def _overdue(self, frame: CandidateFrame, last: CandidateFrame, now_ns: int) -> bool:
+    def _overdue(self, frame: CandidateFrame, last: CandidateFrame, now_ns: float) -> bool:
         """Return whether a slow camera, or one that has stopped, should not wait for a step."""
         interval_ns = self._interval_ns * (SOONER if len(self.frames) < FEW else 1)
         return now_ns - last.pts_ns >= interval_ns and frame.way - last.way >= OVERDUE * self._step

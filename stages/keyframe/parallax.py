@@ -13,6 +13,7 @@ or less if the stream is short or slow, so that `min_keyframes` remain.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Any
 
 import cv2
@@ -82,7 +83,7 @@ class Config(Options):
         le=3600,
         description="while a place grows, a camera that moves slowly gives a keyframe after this "
         "time already, so that what it sees is soon in the cloud; after twice the time without "
-        "one, pending loops, joins and checks are done",
+        "one, or when the connection ends, pending loops, joins and checks are done",
     )
     min_tracked: float = Field(
         0.65, ge=0, le=1, description="a keyframe is due when fewer points than this are followed"
@@ -115,7 +116,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 9
+    version = 10
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -151,7 +152,7 @@ class Model(Stage[Config]):
 
         Returns:
             The keyframes so far, if a later stage takes a place that grows, and some are new or the
-            camera has come to rest.
+            camera has come to rest or was lost.
         """
         self._assembler.begin_clip(frames, overlay)
         for t in range(len(frames.images)):
@@ -173,7 +174,8 @@ class Model(Stage[Config]):
         if not self.context.grows:
             return None
         limit, delay_s = self._limit(self._keyframes[0]), self.context.delay_s()
-        self._take_growing(limit, delay_s, int(frames.pts_ns[-1]))
+        # The next clip of a camera that was lost may never come.
+        self._take_growing(limit, delay_s, inf if frames.ends_shot else int(frames.pts_ns[-1]))
         at_s = float(frames.pts_ns[-1]) / 1e9
         if at_s >= PATIENCE_S and not self._warned:
             self._warned = True
@@ -209,7 +211,7 @@ class Model(Stage[Config]):
         shown = self._assembler.keyframes(self._growing.frames, growing=True)
         return static_share(shown.images, shown.shot, shown.masks) > STATIC_SHARE
 
-    def _take_growing(self, limit: int, delay_s: float = 0.0, now_ns: int = 0) -> None:
+    def _take_growing(self, limit: int, delay_s: float = 0.0, now_ns: float = 0) -> None:
         """Choose among the new frames; warn when there are too many for the first time."""
         growing = self._growing
         thinned_before, dropped_before = growing.thinned, growing.dropped

@@ -215,6 +215,22 @@ def test_an_update_says_that_the_camera_rests(step_px: float, rests: int) -> Non
     assert not stage.finish().resting
 
 
+@pytest.mark.parametrize("interval_s", [None, 10.0])
+@pytest.mark.parametrize("count", range(60, 76, 3))
+def test_a_camera_that_is_lost_rests_with_what_it_saw_last(
+    count: int, interval_s: float | None
+) -> None:
+    stage = parallax.Model(parallax.Config(step=12 / W, interval_s=interval_s))
+    stage.open(Context(grows=True))
+    *connected, (frames, motion) = clips(1.0, count)
+    updates = [stage.process(*part) for part in connected]
+    assert not any(update.resting for update in updates if update is not None)
+    last = stage.process(replace(frames, ends_shot=True), motion)
+    assert last is not None
+    assert last.resting
+    assert count - 1 - last.index[-1] <= 4
+
+
 @pytest.mark.parametrize(("step_px", "said"), [(0.0, 1), (1.0, 0)])
 def test_a_camera_that_stands_still_is_reported_once(step_px: float, said: int) -> None:
     events: list[object] = []
