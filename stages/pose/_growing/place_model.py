@@ -121,8 +121,8 @@ class PlaceModel:
     def renumbered(self, rows: Array) -> PlaceModel:
         """Return a copy whose keyframes have other `rows`, ascending, int64 [V].
 
-        Its points stay. Triangulated again, they would include wrong matches that were rejected
-        while it grew: measured on 67 places of walks with outages, the errors were 15 % larger.
+        Its points stay. Measured on 67 places of walks with outages: with points that were
+        triangulated again, the errors of the refined poses were 15 % larger.
         """
         arrays = ModelArrays.of(self.model)
         model = submodel(self.model, arrays, np.arange(len(arrays.points)), new_ids=rows + 1)

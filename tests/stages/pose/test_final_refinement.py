@@ -15,7 +15,7 @@ from tests.support.scenes.live import corridor
 
 pytestmark = pytest.mark.slow
 
-THIRD_ROOM = [*range(379, 470, 9)]
+ANOTHER_ROOM = [*range(379, 470, 9)]
 
 
 def test_observations_stay_as_exact_as_they_were() -> None:
@@ -34,12 +34,13 @@ def test_observations_stay_as_exact_as_they_were() -> None:
 
 def test_a_place_is_the_same_without_the_keyframes_of_another() -> None:
     silence_colmap()
-    shown, models = keyframes_at(corridor(), FIRST_ROOM, THIRD_ROOM), as_live()
+    shown, models = keyframes_at(corridor(), FIRST_ROOM, ANOTHER_ROOM), as_live()
     models.add(shown)
     assert len(models.all) == 2
     grown = models.here
     assert grown is not None
-    (alone,) = models.of(select(shown, shown.shot == 1)).all
+    second = models.of(select(shown, shown.shot == 1))
+    (alone,) = second.all
     before, after = ModelArrays.of(grown), ModelArrays.of(alone)
     assert np.array_equal(after.image_id, before.image_id - len(FIRST_ROOM))
     assert np.array_equal(after.points, before.points)
@@ -49,6 +50,7 @@ def test_a_place_is_the_same_without_the_keyframes_of_another() -> None:
         poses_of(map(alone.image, after.image_id.tolist())),
         poses_of(map(grown.image, before.image_id.tolist())),
     )
-    refined = models.of(select(shown, shown.shot == 1))._places[0].refined
+    refined = second._places[0].refined
+    assert refined
     for image_id, kept in models._places[-1].refined.items():
         assert np.array_equal(refined[image_id - len(FIRST_ROOM)], kept)
