@@ -238,7 +238,7 @@ start = peak()
 backend = CpuBackend(2)
 tensors, K = scene(200_000, 640, 360)
 g = {k: torch.nn.Parameter(v) for k, v in tensors.items()}
-optimizers = [backend.optimizer(v, 1e-3) for v in g.values()]
+optimizers = [backend.optimizer(v, 1e-3, (0.9, 0.999), 1e-15) for v in g.values()]
 target = torch.rand(360, 640, 3)
 for _ in range(2):
     out = backend.render(g, torch.eye(4), K, (640, 360), degree=3, background=torch.zeros(3))

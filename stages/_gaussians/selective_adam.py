@@ -44,9 +44,11 @@ class SelectiveAdam:
     3 s of CPU time.
     """
 
-    def __init__(self, pool: ThreadPool, parameter: Tensor, lr: float) -> None:
+    def __init__(
+        self, pool: ThreadPool, parameter: Tensor, lr: float, betas: tuple[float, float], eps: float
+    ) -> None:
         self._pool = pool
-        group = {"params": [parameter], "lr": lr, "betas": (0.9, 0.999), "eps": 1e-15}
+        group = {"params": [parameter], "lr": lr, "betas": betas, "eps": eps}
         self.param_groups: list[dict[str, Any]] = [group]
         # gsplat's strategies look up parameters without a step, such as shN at degree 0.
         self.state: defaultdict[Tensor, dict[str, Tensor]] = defaultdict(dict)

@@ -17,7 +17,7 @@ from pipeline.contract import Options
 
 __all__ = ["key_of", "read", "write"]
 
-FORMAT = 2
+FORMAT = 3
 
 
 def key_of(options: Options, seed: int, arrays: list[Any]) -> str:

@@ -90,8 +90,10 @@ class RenderBackend(Protocol):
         """Return (1 - dssim) L1 + dssim (1 - SSIM) of two images [H, W, 3]."""
         ...
 
-    def optimizer(self, parameter: Tensor, lr: float) -> Optimizer:
-        """Return an optimizer of one parameter [N, ...]."""
+    def optimizer(
+        self, parameter: Tensor, lr: float, betas: tuple[float, float], eps: float
+    ) -> Optimizer:
+        """Return a selective Adam of one parameter [N, ...], without bias correction."""
         ...
 
     def step(self, optimizers: Iterable[Optimizer], seen: Tensor) -> None:

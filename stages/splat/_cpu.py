@@ -178,9 +178,11 @@ class CpuBackend:
         """See the contract."""
         return _Compare.apply(image, target, (self.pool, dssim))  # type: ignore[return-value]
 
-    def optimizer(self, parameter: Tensor, lr: float) -> SelectiveAdam:
+    def optimizer(
+        self, parameter: Tensor, lr: float, betas: tuple[float, float], eps: float
+    ) -> SelectiveAdam:
         """See the contract."""
-        return SelectiveAdam(self.pool, parameter, lr)
+        return SelectiveAdam(self.pool, parameter, lr, betas, eps)
 
     def step(self, optimizers: Iterable[SelectiveAdam], seen: Tensor) -> None:  # type: ignore[override]
         """See the contract."""

@@ -131,10 +131,12 @@ class CudaBackend:
         """See the contract."""
         return photometric(image, target, dssim)
 
-    def optimizer(self, parameter: Tensor, lr: float) -> Optimizer:
+    def optimizer(
+        self, parameter: Tensor, lr: float, betas: tuple[float, float], eps: float
+    ) -> Optimizer:
         """See the contract."""
         group = {"params": [parameter], "lr": lr}
-        return self._gsplat.SelectiveAdam([group], eps=1e-15, betas=(0.9, 0.999))
+        return self._gsplat.SelectiveAdam([group], eps=eps, betas=betas)
 
     def step(self, optimizers: Iterable[Optimizer], seen: Tensor) -> None:
         """See the contract."""

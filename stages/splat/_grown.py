@@ -18,6 +18,7 @@ from pipeline.contract.places import keeps_beginning
 from stages._gaussians.turned_harmonics import turned_harmonics
 from stages._geometry.transforms import align_sim3, quaternion_wxyz
 from stages.splat._frozen import within_sight
+from stages.splat._train import RATES, SQUARES
 
 __all__ = ["Grown"]
 
@@ -29,13 +30,10 @@ LEAST_COMMON = 2
 
 @dataclass(frozen=True, kw_only=True)
 class Grown:
-    """The Gaussians after one state of a growing place, and what they were trained on.
-
-    Optimizer moments are left out: from large ones, the last training gains 0.7 dB less.
-    """
+    """The Gaussians after one state of a growing place, and what they were trained on."""
 
     gaussians: Mapping[str, Tensor]
-    """The parameters, see `stages.splat._contract`."""
+    """The parameters, see `stages.splat._contract`, and `SQUARES`."""
     index: npt.NDArray[np.int64]
     """Frame of each view of that state, [K]."""
     T_world_camera: npt.NDArray[np.float64]
@@ -127,6 +125,8 @@ def _move(parts: dict[str, Array], rows: Array, before: Array, after: Array, sca
     """Move some of the Gaussians with a camera, and scale them about it."""
     R = after[:3, :3] @ before[:3, :3].T
     parts["means"][rows] = scale * (parts["means"][rows] - before[:3, 3]) @ R.T + after[:3, 3]
+    # Gradients of the means are per world unit.
+    parts[SQUARES][rows, list(RATES).index("means")] /= scale**2
     parts["scales"][rows] += np.float32(np.log(scale))
     w, x, y, z = quaternion_wxyz(R)
     left = np.array([[w, -x, -y, -z], [x, w, -z, y], [y, z, w, -x], [z, -y, x, w]])

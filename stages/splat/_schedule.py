@@ -88,7 +88,7 @@ class Schedule:
     """Settings of the training as functions of the share of the budget."""
 
     degree: int
-    half_until: float = 0.25
+    half_until: float = 0.4
     """Share up to which images have half resolution: a quarter of the cost, coarse to fine."""
     grow_from: float = 0.04
     grow_until: float = 0.6
@@ -116,10 +116,13 @@ class Schedule:
         return round(first + (last - first) * (1 - (1 - share) ** 2))
 
     def rate(self, p: float) -> float:
-        """Return the factor on all learning rates except that of the means."""
+        """Return the factor on all learning rates."""
         late = max(p - self.settle_from, 0.0) / (1 - self.settle_from)
         return 0.1**late
 
     def rate_of_means(self, p: float) -> float:
-        """Return the factor on the means' learning rate: 3DGS's decay to a hundredth."""
-        return 0.01**p
+        """Return the factor on the means' learning rate, which also falls before that.
+
+        With 3DGS's steady decay to a hundredth, they hardly move in half of a short training.
+        """
+        return 0.3**p * self.rate(p)

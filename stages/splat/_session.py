@@ -115,7 +115,7 @@ class Session:
         before = self._before
         drawn = dict(zip(views.index.tolist(), trainer.training_views.drawn.tolist(), strict=True))
         focal_px = views.intrinsics[0, 0, 0] * 320 / max(views.images.shape[1:3])
-        gaussians = {name: p.detach() for name, p in trainer.gaussians.items()}
+        gaussians = trainer.with_squares()
         return Grown(
             gaussians=Paged(gaussians, self._stage.context.scratch)
             if trainer.frozen

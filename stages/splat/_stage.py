@@ -34,6 +34,7 @@ class SplatStage(Stage[O]):
     """Trains Gaussians on the backend of a subclass."""
 
     isolated: ClassVar[bool] = True
+    version: ClassVar[int] = 2
 
     @property
     def resources(self) -> Resources:

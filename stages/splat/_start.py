@@ -21,7 +21,7 @@ from stages.splat._initial import initial_gaussians, scene_points
 from stages.splat._memory import fits
 from stages.splat._schedule import Budget
 from stages.splat._seeding import add_unexplained, all_points
-from stages.splat._train import Trainer
+from stages.splat._train import SQUARES, Trainer
 from stages.splat._training_views import TrainingViews
 
 __all__ = ["planned_steps", "scene_scale", "start", "usual_count"]
@@ -39,7 +39,7 @@ MOMENT_S = 3.0
 """Training time for each state of a growing place. The next state waits for it."""
 SCALE_POINTS = 5000
 """Number of points that give the scale of such a state."""
-MEANWHILE = (0.3, 0.95)
+MEANWHILE = (0.4, 0.95)
 """Part of the schedule for such a state: from full resolution on."""
 YOUNG, WHILE_YOUNG = 5, (0.05, 0.95)
 """Steps on the average view below which it begins at half resolution instead. Measured on three
@@ -61,6 +61,9 @@ ones, as multiples of the default number. Beyond, transparent ones are dropped f
 
 MOST_REPLACED = 0.35
 """Largest share of the final training's schedule that training in earlier states can replace."""
+SQUARES_KEPT = 0.2
+"""Factor on the second moments of grown Gaussians in the final training, where they have to follow
+the final poses. With 1, a loop loses 0.15 dB; with 0, four rooms lose as much."""
 BETTER_DB = 2.0
 """PSNR by which grown Gaussians must surpass new ones, before the final training, to be kept."""
 COMPARED = 4
@@ -186,6 +189,7 @@ def _continue(trainer: Trainer, grown: Grown, views: Views, points: Points | Non
     trained = trainer.training_views.trained
     compared = trained[:: max(1, len(trained) // COMPARED)]
     from_points, quality = trainer.tensors(), trainer.measure(compared)[0]
+    carried[SQUARES] *= SQUARES_KEPT
     trainer.replace(carried)
     # With its frozen parts, a large place has more.
     trainer.room = min(max(trainer.most, trainer.count), trainer.limit)

@@ -254,8 +254,8 @@ def train(threads):
     for name, leaf in leaves.items():
         made[f"by {name}"] = leaf.grad
         if name != "view":
-            optimizer = backend.optimizer(torch.nn.Parameter(leaf.detach().clone()), 1e-3)
-            parameter = optimizer.param_groups[0]["params"][0]
+            parameter = torch.nn.Parameter(leaf.detach().clone())
+            optimizer = backend.optimizer(parameter, 1e-3, (0.9, 0.999), 1e-15)
             parameter.grad = leaf.grad
             optimizer.step(out.seen)
             made[f"{name} after"] = parameter
@@ -291,7 +291,7 @@ for size in ((1, 1), (2, 40), (40, 2), (37, 26)):
     CpuBackend(2).loss(image, torch.rand(*size, 3), 0.2).backward()
 parameter = torch.nn.Parameter(torch.rand(5000, 15, 3))
 parameter.grad = torch.rand(5000, 15, 3)
-CpuBackend(2).optimizer(parameter, 0.1).step(torch.rand(5000) < 0.5)
+CpuBackend(2).optimizer(parameter, 0.1, (0.9, 0.999), 1e-15).step(torch.rand(5000) < 0.5)
 print("in bounds")
 """
 

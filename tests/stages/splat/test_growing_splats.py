@@ -20,6 +20,7 @@ from stages.splat import _cells, _frozen, _start, cpu
 from stages.splat._cpu import CpuBackend
 from stages.splat._grown import Grown
 from stages.splat._session import Session
+from stages.splat._train import RATES, SQUARES
 from stages.splat._training_views import TrainingViews
 from tests.stages.splat.test_training import room, train
 from tests.support import splatted
@@ -32,6 +33,7 @@ def grown_of(splats: Splats, views: Views, reach: float) -> Grown:
     """Return splats as those of a growing place."""
     parts = {name: getattr(splats, field) for name, field in PARTS.items()}
     parts |= {"sh0": splats.sh[:, :1], "shN": splats.sh[:, 1:]}
+    parts[SQUARES] = np.zeros((len(splats.means), len(RATES)), np.float32)
     return Grown(
         gaussians={name: torch.from_numpy(np.array(part)) for name, part in parts.items()},
         index=views.index,
@@ -166,6 +168,50 @@ def test_stray_sparse_points_do_not_veil_the_images() -> None:
         return trainer.measure(trainer.training_views.trained[::4])[0]
 
     assert seeded_db(replace(views, **strays)) > seeded_db(views) - 0.2
+    backend.close()
+
+
+def test_a_splat_that_the_views_barely_show_keeps_its_size() -> None:
+    """Every tenth is nearly transparent."""
+    _, views, splats = splatted.room()
+    stage, backend = cpu.Model(cpu.Config(degree=0, steps=1)), CpuBackend(1)
+    trainer = _start.start(stage, backend, views, surface_of(splats), None, time.perf_counter)
+    present = trainer.tensors()["value"]
+    present["opacities"][::10] = -5
+    before = present["scales"].clone()
+    trainer.run()
+    backend.close()
+    change = (trainer.gaussians["scales"].detach() - before).abs().amax(dim=1)
+    assert change[::10].mean() < 0.2 * change[1::10].mean()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scale", [1, 100])
+def test_the_next_state_does_not_disturb_trained_splats(
+    monkeypatch: pytest.MonkeyPatch, scale: float
+) -> None:
+    """It has lost its first view, so it may be in another unit, as after a join."""
+    stage, backend = cpu.Model(cpu.Config(gaussians=6000, largest_px=96)), CpuBackend(1)
+    views = replace(room(), growing=True)
+    monkeypatch.setattr(_start, "MOMENT_S", 150)
+    session = Session(stage, backend, views, None, None, itertools.count().__next__)
+    session.run()
+    grown = session.grown()
+    later = select_views(views, range(1, 17))
+    poses = later.T_world_camera.copy()
+    poses[:, :3, 3] *= scale
+    later = replace(later, T_world_camera=poses, points=scale * later.points)
+
+    def first_step(grown: Grown) -> float:
+        """Return how far the splats move, in units of their learning rate."""
+        trainer = _start.start(stage, backend, later, None, grown, time.perf_counter)
+        before = trainer.gaussians["means"].detach().clone()
+        trainer._train(trainer.budget.begin)
+        rate = trainer.optimizers["means"].param_groups[0]["lr"]
+        return float((trainer.gaussians["means"].detach() - before).abs().mean()) / rate
+
+    forgotten = {**grown.gaussians, SQUARES: torch.zeros_like(grown.gaussians[SQUARES])}
+    assert 0.3 < first_step(grown) / first_step(replace(grown, gaussians=forgotten)) < 0.7
     backend.close()
 
 

@@ -170,10 +170,10 @@ def test_the_optimizer_is_gsplats(shape):
     start = random.normal(size=shape).astype(np.float32)
     parameter = torch.nn.Parameter(torch.tensor(start))
     backend = CpuBackend(2)
-    optimizer = backend.optimizer(parameter, lr=0.01)
+    optimizer = backend.optimizer(parameter, lr=0.01, betas=(0.75, 0.999), eps=0.02)
     value, mean, square = start.astype(float), np.zeros(shape), np.zeros(shape)
     # 1.0f - 0.999f is not 0.001, and the kernel means the former.
-    one, b1, b2 = np.float32(1), np.float32(0.9), np.float32(0.999)
+    one, b1, b2 = np.float32(1), np.float32(0.75), np.float32(0.999)
     for _ in range(6):
         gradient = random.normal(size=shape).astype(np.float32)
         seen = random.random(shape[0]) < 0.6
@@ -183,7 +183,7 @@ def test_the_optimizer_is_gsplats(shape):
         g = gradient.astype(float)
         mean[seen] = float(b1) * mean[seen] + float(one - b1) * g[seen]
         square[seen] = float(b2) * square[seen] + float(one - b2) * g[seen] ** 2
-        value[seen] -= 0.01 * mean[seen] / (np.sqrt(square[seen]) + 1e-15)
+        value[seen] -= 0.01 * mean[seen] / (np.sqrt(square[seen]) + 0.02)
         got = parameter.detach().numpy()
         assert np.array_equal(got[~seen], before[~seen])
         assert np.allclose(got, value, rtol=1e-5, atol=1e-7)
@@ -318,7 +318,7 @@ def test_cuda_takes_training_steps(strategy):
     backend = CudaBackend()
     scene, view, K, size = on_cuda()
     parameters = {k: torch.nn.Parameter(v.cuda()) for k, v in scene.items()}
-    optimizers = {k: backend.optimizer(v, 1e-3) for k, v in parameters.items()}
+    optimizers = {k: backend.optimizer(v, 1e-3, (0.9, 0.999), 1e-15) for k, v in parameters.items()}
     strategy.check_sanity(parameters, optimizers)
     state = strategy.initialize_state()
     target = torch.rand(size[1], size[0], 3, generator=torch.Generator().manual_seed(2)).cuda()

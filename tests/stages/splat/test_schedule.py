@@ -104,7 +104,7 @@ def test_what_is_restored_goes_on_with_the_same_share_and_memory_of_the_clock():
 def test_milestones_come_in_order_and_end_before_the_end():
     schedule = Schedule(degree=3)
     shares = [i / 1000 for i in range(1001)]
-    assert [schedule.halvings(p) for p in (0, 0.2499, 0.25, 1)] == [1, 1, 0, 0]
+    assert [schedule.halvings(p) for p in (0, 0.3999, 0.4, 1)] == [1, 1, 0, 0]
     assert [schedule.harmonics(p) for p in (0, 0.1, 0.2, 0.3, 1)] == [0, 1, 2, 3, 3]
     assert Schedule(degree=1).harmonics(1) == 1
     due = [schedule.refinement(p) for p in shares]
@@ -116,4 +116,4 @@ def test_milestones_come_in_order_and_end_before_the_end():
     rates = [schedule.rate(p) for p in shares]
     assert rates == sorted(rates, reverse=True)
     assert (rates[0], rates[-1]) == (1, pytest.approx(0.1))
-    assert schedule.rate_of_means(1) == pytest.approx(0.01)
+    assert schedule.rate_of_means(1) == pytest.approx(0.03)

@@ -194,7 +194,7 @@ def test_photographs_of_nothing_leave_no_splat_and_say_so():
         points_rgb=np.full((1, 3), 255, np.uint8),
         points_error_px=dark.points_error_px[:1],
     )
-    splats, metrics, warnings = train(lone, steps=250)
+    splats, metrics, warnings = train(lone, steps=250, learning_rate=3)
     assert metrics["gaussians"] == len(splats.means) == 0
     assert any("the images are entirely black" in text for text in warnings)
 

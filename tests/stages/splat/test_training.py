@@ -83,8 +83,9 @@ def arrays(splats):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("strategy", ["default", "mcmc"])
-def test_a_room_comes_to_look_like_its_photographs(strategy):
+@pytest.mark.parametrize(("strategy", "least_db"), [("default", 32.9), ("mcmc", 31.5)])
+def test_a_room_comes_to_look_like_its_photographs(strategy, least_db):
+    """Three seeds give 33.3 to 33.5 dB, and 32.2 to 32.3 dB."""
     before, start, _ = train(room(), steps=0)
     splats, metrics, warnings = train(room(), steps=250, strategy=strategy)
     assert warnings == []
@@ -92,9 +93,17 @@ def test_a_room_comes_to_look_like_its_photographs(strategy):
     assert 5000 < metrics["gaussians"] == len(splats.means) <= 6000
     assert splats.held_out.tolist() == [0, 8, 16]
     assert start["held_out_psnr_db"] < 22
-    assert metrics["held_out_psnr_db"] > 28.5
+    assert metrics["held_out_psnr_db"] > least_db
     assert metrics["held_out_ssim"] > 0.85
     assert metrics["train_psnr_db"] > metrics["held_out_psnr_db"]
+
+
+def test_the_unit_of_length_does_not_change_the_quality():
+    T = room().T_world_camera.copy()
+    T[:, :3, 3] *= 1000
+    in_mm = replace(room(), T_world_camera=T, points=1000 * room().points)
+    found = [train(v)[1]["held_out_psnr_db"] for v in (room(), in_mm)]
+    assert found[1] == pytest.approx(found[0], abs=0.3)
 
 
 def test_equal_seeds_give_equal_bits_for_any_number_of_threads():
