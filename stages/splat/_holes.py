@@ -35,14 +35,14 @@ MARGIN, COARSER = 1 / 8, 4
 cells. It is a blur in the colors of the border."""
 
 
-def fill_holes(trainer: Trainer) -> None:
-    """Add Gaussians where the trained views or their margins show none, as deep as the rim."""
+def fill_holes(trainer: Trainer, views: Array) -> None:
+    """Add Gaussians where some trained views [N] or their margins show none, as deep as the rim."""
     columns, rows = grid = grid_of(trainer)
-    numbers, get = trainer.training_views.trained.tolist(), trainer.training_views.get
+    numbers, get = views.tolist(), trainer.training_views.get
     _fill(trainer, (get(number, 2) for number in numbers), grid)
     coarse = max(1, columns // COARSER), max(1, rows // COARSER)
     # The margins of neighbors overlap.
-    some = [*numbers[:-1:2], numbers[-1]]
+    some = numbers[:-1:2] + numbers[-1:]
     _fill(trainer, (_widened(get(number, 3)) for number in some), coarse)
 
 

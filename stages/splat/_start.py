@@ -37,6 +37,8 @@ FEWEST, MOST = 10_000, 500_000
 
 MOMENT_S = 3.0
 """Training time for each state of a growing place. The next state waits for it."""
+FIRST_MOMENT = 1 / 3
+"""Share of it for the first state, which has few views, and is out of date once torch is loaded."""
 SCALE_POINTS = 5000
 """Number of points that give the scale of such a state."""
 MEANWHILE = (0.4, 0.95)
@@ -93,7 +95,8 @@ def start(
     if views.growing:
         xyz, rgb = (part[:: len(part) // SCALE_POINTS + 1] for part in all_points(views, points))
         begin, end = _part_of_schedule(grown, views)
-        budget, begun = Budget(None, MOMENT_S, clock, begin=begin, end=end), 0
+        seconds = MOMENT_S * (FIRST_MOMENT if grown is None else 1)
+        budget, begun = Budget(None, seconds, clock, begin=begin, end=end), 0
         # With the same seed, every state would draw the views in the same order.
         seed += 0 if grown is None else grown.steps
     else:
@@ -155,6 +158,9 @@ def _grow(
     if trainer.count == 0:
         raise PartNotMade("splats need points, but none is visible to a camera yet")
     training_views = trainer.training_views
+    # Otherwise, what looks like a hole may be frozen.
+    if not trainer.frozen:
+        fits(lambda: fill_holes(trainer, np.intersect1d(new, training_views.trained)))
     steps = float(training_views.drawn[training_views.trained].mean())
     rise = (RISE - 1) * min(max(steps / RISE_FROM - 1, 0.0), 1.0)
     trainer.most = min(trainer.room, round((1 + rise) * trainer.count))
@@ -197,7 +203,7 @@ def _continue(trainer: Trainer, grown: Grown, views: Views, points: Points | Non
     if trainer.measure(compared)[0] < quality + BETTER_DB:
         trainer.replace_tensors(from_points)
         return
-    fill_holes(trainer)
+    fill_holes(trainer, trained)
     trainer.most = trainer.room
     planned = trainer.budget.steps
     share = MOST_REPLACED if planned is None else grown.steps / max(grown.steps + planned, 1)

@@ -193,7 +193,7 @@ def test_the_next_state_does_not_disturb_trained_splats(
     """It has lost its first view, so it may be in another unit, as after a join."""
     stage, backend = cpu.Model(cpu.Config(gaussians=6000, largest_px=96)), CpuBackend(1)
     views = replace(room(), growing=True)
-    monkeypatch.setattr(_start, "MOMENT_S", 150)
+    monkeypatch.setattr(_start, "MOMENT_S", 150 / _start.FIRST_MOMENT)
     session = Session(stage, backend, views, None, None, itertools.count().__next__)
     session.run()
     grown = session.grown()
@@ -226,8 +226,10 @@ def test_new_splats_do_not_take_the_place_of_a_whole_region() -> None:
     present["opacities"] -= 0.1 * (present["means"][:, 0] < middle)
     half = trainer.count // 2
     trainer.room = trainer.count
+    trainer.replace(present | {SQUARES: torch.ones(trainer.count, len(RATES))})
     trainer.add({name: tensor[:half] for name, tensor in present.items()})
     assert trainer.count == trainer.room
+    assert trainer.with_squares()[SQUARES][:, 0].sum() == trainer.count - half
     assert 0.4 < (trainer.gaussians["means"][:-half, 0] < middle).float().mean() < 0.55
 
 
@@ -318,7 +320,7 @@ def test_training_goes_on_after_the_stream(grown: Any) -> None:
     assert [event.name for event in curve] == ["growing_psnr_db"] * 3 + ["held_out_psnr_db"]
     times = [event.at_s for event in curve]
     assert times == sorted(times)
-    assert times[0] > 0.4
+    assert times[0] > 0.15
 
 
 @pytest.mark.slow
@@ -337,8 +339,11 @@ def test_the_splats_of_a_place_continue_when_the_camera_returns(grown: Any) -> N
 
 
 @pytest.mark.slow
-def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
-    """The splats have grown on all but the left of the room, where there is no surface."""
+def test_what_has_no_points_is_not_left_black(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The splats have grown on all but the left of the room, where there is no surface.
+
+    While the place grows, only new views are filled, and only if nothing is frozen.
+    """
     _, views, splats = splatted.room()
     present = only(splats, splats.means[:, 0] > np.percentile(splats.means[:, 0], 15))
     before = grown_of(present, views, reach=2.5)
@@ -348,14 +353,19 @@ def test_what_has_no_points_is_not_left_black_at_the_end() -> None:
     points = replace(points, rgb=np.zeros_like(points.rgb))
     stage, backend = cpu.Model(cpu.Config(gaussians=100_000, degree=0)), CpuBackend(1)
 
-    def black_share(views: Views) -> float:
+    def black_share(views: Views, before: Grown) -> float:
         """Return the share of the worst trained view that is missing."""
         trainer = _start.start(stage, backend, views, points, before, time.perf_counter)
         trained = map(trainer.training_views.get, trainer.training_views.trained.tolist())
         return max(float((trainer.render(view, 0).alpha < 0.5).float().mean()) for view in trained)
 
-    assert black_share(replace(views, growing=True)) > 0.1
-    assert black_share(views) < 0.02
+    growing, unseen = replace(views, growing=True), replace(before, drawn={})
+    assert black_share(growing, before) > 0.1
+    assert black_share(growing, unseen) < 0.02
+    assert black_share(views, before) < 0.02
+    monkeypatch.setattr(_start, "LARGE", 2)
+    stage.config = cpu.Config(degree=0)
+    assert black_share(growing, unseen) > 0.1
     backend.close()
 
 
@@ -387,6 +397,7 @@ def test_a_state_that_stays_is_trained_once_through_the_schedule(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(_start, "MOMENT_S", 20)
+    monkeypatch.setattr(_start, "FIRST_MOMENT", 1)
     monkeypatch.setattr(_start, "STEPS_A_VIEW", 6)
     monkeypatch.setattr(_start, "WHILE_YOUNG", _start.MEANWHILE)
     stage, events = cpu.Model(cpu.Config(gaussians=6000, largest_px=96)), list[Event]()

@@ -35,7 +35,7 @@ def test_a_camera_that_turns_a_little_further_sees_no_black(trainer: Trainer) ->
     K[0, 2] -= last.size[0] / 10
     beyond = replace(last, K=K)
     assert (trainer.render(beyond, 0).alpha < 0.5).float().mean() > 0.05
-    fill_holes(trainer)
+    fill_holes(trainer, trainer.training_views.trained)
     assert (trainer.render(beyond, 0).alpha < 0.5).float().mean() < 0.005
 
 
@@ -49,7 +49,7 @@ def test_guesses_hide_nothing_that_another_view_shows(trainer: Trainer) -> None:
     kept = (z < z.median()) | (x % 1 < 0.5)
     trainer.replace({name: tensor[kept] for name, tensor in present.items()})
     before = [trainer.render(view, 0, depth=True) for view in views]
-    fill_holes(trainer)
+    fill_holes(trainer, trainer.training_views.trained)
     assert trainer.count > kept.sum() + 1000
     hidden = []
     for view, was in zip(views, before, strict=True):
