@@ -13,6 +13,8 @@ __all__ = ["Budget", "Schedule"]
 PATIENCE = ((0.05, 1.5), (0.25, 1.0))
 """Pairs (share of the time, factor): after the share, the clock decides if it leads the steps by
 more than the factor. Early steps are cheap, so a training that is late then only gets later."""
+SETTLED = 0.95
+"""Share of the schedule whose learning rates every round reaches at least."""
 
 
 @dataclass
@@ -56,6 +58,15 @@ class Budget:
         share = max(by_steps, by_time) if self.by_time else by_steps
         self.cut_short |= share >= 1 and by_steps < 1
         return self._share(share)
+
+    def for_rates(self, p: float) -> float:
+        """Return the share that determines the learning rates at share `p`.
+
+        The Gaussians of every round are shown. If it ended at full rates, they would be noisy: 0.4
+        to 0.9 dB less.
+        """
+        length = self.end - self.begin
+        return max(p, SETTLED * (p - self.begin) / length) if length > 0 else p
 
     def start(self) -> None:
         """Start the clock."""

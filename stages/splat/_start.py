@@ -132,12 +132,12 @@ def planned_steps(views: Views) -> int:
 
 def _part_of_schedule(grown: Grown | None, views: Views) -> tuple[float, float]:
     """Return the shares of the schedule at which a moment begins and ends."""
-    young = grown is None or grown.steps < YOUNG * len(views.index)
-    part = WHILE_YOUNG if young else MEANWHILE
     if grown is None or not grown.is_of(views):
-        return part
+        young = grown is None or grown.steps < YOUNG * len(views.index)
+        return WHILE_YOUNG if young else MEANWHILE
+    # Even if it is young: a moment that ends at half resolution loses 2 dB.
     steps = grown.repeated, grown.repeated + grown.last_steps
-    begin, end = np.interp(steps, (0, planned_steps(views)), part).tolist()
+    begin, end = np.interp(steps, (0, planned_steps(views)), MEANWHILE).tolist()
     return begin, end
 
 

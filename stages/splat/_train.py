@@ -217,7 +217,7 @@ class Trainer:
         )
 
     def _set_rates(self, p: float) -> None:
-        factor = self.options.learning_rate
+        factor, p = self.options.learning_rate, self.budget.for_rates(p)
         others, means = self.schedule.rate(p), self.schedule.rate_of_means(p)
         for name, optimizer in self.optimizers.items():
             share = means if name == "means" else others

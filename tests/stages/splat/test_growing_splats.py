@@ -392,6 +392,20 @@ def test_only_a_young_place_begins_at_half_resolution(steps_a_view: int, halving
     assert trainer.schedule.halvings(trainer.budget.end) == 0
 
 
+def test_a_moment_on_the_same_young_state_ends_at_full_resolution_and_low_rates() -> None:
+    _, views, splats = splatted.room()
+    before = replace(grown_of(only(splats, np.s_[::20]), views, reach=2.5), steps=9, last_steps=9)
+    stage, backend = cpu.Model(cpu.Config(degree=0)), CpuBackend(1)
+    growing = replace(views, growing=True)
+    trainer = _start.start(stage, backend, growing, surface_of(splats), before, time.perf_counter)
+    backend.close()
+    assert trainer.schedule.halvings(trainer.budget.end) == 0
+    for p, share in ((trainer.budget.begin, 1), (trainer.budget.end, 0.15)):
+        trainer._set_rates(p)
+        rate = trainer.optimizers["sh0"].param_groups[0]["lr"]
+        assert rate == pytest.approx(share * RATES["sh0"], rel=0.05)
+
+
 @pytest.mark.slow
 def test_a_state_that_stays_is_trained_once_through_the_schedule(
     monkeypatch: pytest.MonkeyPatch,
