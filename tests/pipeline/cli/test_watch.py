@@ -123,6 +123,8 @@ def test_a_camera_from_start_to_end(film: Path, tmp_path: Path) -> None:
         server.kill()
         assert SECRET not in command_lines()
         assert "pipeline.worker" in command_lines()
+        # Longer than the time between two sampled frames, so that the gap can be found below.
+        time.sleep(0.5)
         server.start()
         stdout, stderr = process.communicate(timeout=150)
         assert process.returncode == 0, stderr
