@@ -586,6 +586,9 @@ class Splats(Message):
     T_world_camera: Annotated[Array, Spec("float64", "K 4 4")]
     """Poses of the `Views`, camera to world coordinates, OpenCV axes; refined if training was
     configured to do so."""
+    exposure: Annotated[Array | None, Spec("float32", "K 3 4")] = None
+    """Affine map from the rendered RGB in 0..1 to that of each view's image, if training was
+    configured to correct exposures."""
     held_out: Annotated[Array, Spec("int32", "E")]
     """Views held out from training for evaluation, from 0."""
     size: tuple[int, int]

@@ -7,6 +7,7 @@ photograph | splats | difference, the latter amplified threefold.
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
@@ -74,6 +75,9 @@ class Model(Stage[Config]):
         height, width = views.images.shape[1:3]
         K = fit_intrinsics(splats.intrinsics[k], splats.size, (width, height))
         drawn = draw(splats, K, splats.T_world_camera[k], (width, height), pool=pool)
+        if splats.exposure is not None:
+            affine = splats.exposure[k]
+            drawn = replace(drawn, rgb=np.clip(drawn.rgb @ affine[:, :3].T + affine[:, 3], 0, 1))
         photograph = views.images[k].astype(np.float32) / 255
         difference = drawn.rgb - photograph
         panels = [views.images[k], drawn.bytes(), _shown(difference)]

@@ -2,13 +2,19 @@
 
 Poses are rotated and translated by a small step each in the camera's own frame (se(3), as in
 gsplat and BARF); exposures are an affine map of the colors per image (3DGS's exposure
-compensation). Held-out views are not corrected.
+compensation).
+
+Held-out views are corrected too, as in BARF's evaluation, but never change the Gaussians. The
+Gaussians follow the corrected views, so an uncorrected one would measure its own misalignment: 2 to
+4 dB less, for equally good Gaussians.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+import numpy as np
+import numpy.typing as npt
 import torch
 from torch import Tensor
 from torch.nn import Parameter
@@ -67,6 +73,12 @@ class Corrections:
             return image
         affine = self.values["exposure"][number]
         return image + image @ affine[:, :3].T + affine[:, 3]
+
+    def exposures(self) -> npt.NDArray[np.float32] | None:
+        """Return the affine maps of the colors, [K, 3, 4], or None if exposures are fixed."""
+        if "exposure" not in self.values:
+            return None
+        return self.values["exposure"].detach().cpu().numpy() + np.eye(3, 4, dtype=np.float32)
 
     def penalty(self, number: int) -> Tensor | None:
         """Return the regularization term of a view's corrections, or None without any."""

@@ -267,6 +267,7 @@ def _message_of(trainer: Trainer, views: Views, *, improving: bool) -> Splats:
         sh=np.concatenate([arrays["sh0"], arrays["shN"]], axis=1)[whole],
         intrinsics=views.intrinsics,
         T_world_camera=trainer.poses(views),
+        exposure=trainer.corrections.exposures(),
         held_out=trainer.training_views.held_out.astype(np.int32),
         size=(width, height),
         antialiased=trainer.options.antialiased,

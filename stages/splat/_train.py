@@ -150,8 +150,7 @@ class Trainer:
         """Run a step that changes nothing, so that kernels compile before the clock starts."""
         view = self.training_views.get(int(self.training_views.trained[0]), WARM_UP_HALVINGS)
         rendering = self.render(view, 0)
-        image = self.corrections.apply_exposure(view.number, rendering.image)
-        self.backend.loss(image, view.target, self.options.dssim).backward()
+        self._backward(view, rendering)
         self.backend.step(self.optimizers.values(), torch.zeros_like(rendering.seen))
         self._forget()
         self.budget.start()
@@ -173,35 +172,48 @@ class Trainer:
         self.refined = self.schedule.refinement(p)
 
     def _train(self, p: float) -> None:
-        if not self._queue:
-            self._queue = self._order.permutation(self._epoch()).tolist()
-        view = self.training_views.get(self._queue.pop(), self.schedule.halvings(p))
+        while (view := self._next_view(p)).number in self.training_views.held_out:
+            self._backward(view, self.render(view, self.schedule.harmonics(p)))
+            self.corrections.step(p)
+            self._forget()
         self.training_views.drawn[view.number] += 1
         rendering = self.render(view, self.schedule.harmonics(p))
         self.growth.before(rendering)
-        image = self.corrections.apply_exposure(view.number, rendering.image)
-        loss = self.backend.loss(_with_masked_pixels(image, view), view.target, self.options.dssim)
-        self.loss = float(loss.detach())
-        penalty = self.corrections.penalty(view.number)
-        (loss if penalty is None else loss + penalty).backward()
+        self.loss = self._backward(view, rendering)
         self._set_rates(p)
         self.backend.step(self.optimizers.values(), rendering.seen)
-        for parameter in self.gaussians.values():
-            parameter.grad = None
         self.corrections.step(p)
+        self._forget()
         lr = self.optimizers["means"].param_groups[0]["lr"]
         self.growth.after(rendering, lr, p < self.schedule.grow_until)
+
+    def _next_view(self, p: float) -> TrainingView:
+        if not self._queue:
+            self._queue = self._order.permutation(self._epoch()).tolist()
+        return self.training_views.get(self._queue.pop(), self.schedule.halvings(p))
+
+    def _backward(self, view: TrainingView, rendering: Rendering) -> float:
+        """Compute the gradients for a rendering of a view, and return its loss."""
+        image = self.corrections.apply_exposure(view.number, rendering.image)
+        loss = self.backend.loss(_with_masked_pixels(image, view), view.target, self.options.dssim)
+        penalty = self.corrections.penalty(view.number)
+        (loss if penalty is None else loss + penalty).backward()
+        return float(loss.detach())
 
     def _epoch(self) -> np.ndarray[Any, Any]:
         """Return every trained view once, and those that lag behind the others several times.
 
         New keyframes of a growing place thereby catch up, and old ones are never left out.
+        Held-out views are included if they have corrections to optimize.
         """
         trained = self.training_views.trained
         drawn = self.training_views.drawn[trained]
-        return np.repeat(
-            trained, np.clip((drawn.mean() + 1) // (drawn + 1), 1, MOST_OFTEN).astype(int)
-        )
+        times = np.clip((drawn.mean() + 1) // (drawn + 1), 1, MOST_OFTEN).astype(int)
+        epoch = np.repeat(trained, times)
+        # Frozen Gaussians are not rendered, and would be missing from held-out views.
+        if self.corrections.values and not self.frozen:
+            return np.concatenate([epoch, self.training_views.held_out])
+        return epoch
 
     def render(self, view: TrainingView, degree: int, *, depth: bool = False) -> Rendering:
         """Render the Gaussians from a view's camera, with their depth if asked."""
@@ -378,7 +390,7 @@ class Trainer:
     def poses(self, views: Views) -> np.ndarray[Any, Any]:
         """Return the camera poses, float64 [K, 4, 4], corrected if `refine_poses` is on."""
         moved = views.T_world_camera.copy()
-        for number in self.training_views.trained.tolist():
+        for number in range(len(moved)):
             step = self.corrections.step_of(number)
             if step is not None:
                 moved[number] = moved[number] @ invert(step.double().cpu().numpy())

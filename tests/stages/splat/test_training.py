@@ -1,5 +1,6 @@
 """Training splats on a rendered room with exact poses: quality, seeds, growth, corrections."""
 
+import json
 from dataclasses import replace
 from functools import cache
 from itertools import pairwise
@@ -16,7 +17,7 @@ from pipeline.errors import PartNotMade
 from stages._gaussians.draw import draw
 from stages._geometry.transforms import invert, scale_intrinsics
 from stages.splat import _growth
-from tests.support import dense_splats
+from tests.support import dense_splats, results
 from tests.support.scenes import film
 from tests.support.scenes.paths import Segment
 
@@ -156,21 +157,43 @@ def test_poses_that_are_off_are_refined():
         step[:3, 3] = rng.normal(0, 0.01, 3)
         T[:] = T @ step
     off = replace(room(), T_world_camera=moved)
-    blurred = train(off, steps=200)[1]["train_psnr_db"]
+    blurred = train(off, steps=200)[1]
     splats, metrics, _ = train(off, steps=200, refine_poses=True)
-    assert metrics["train_psnr_db"] > blurred + 0.5
-    trained = np.setdiff1d(np.arange(len(moved)), splats.held_out)
+    assert metrics["train_psnr_db"] > blurred["train_psnr_db"] + 0.5
+    assert metrics["held_out_psnr_db"] > blurred["held_out_psnr_db"] + 2
 
     def relative(T):
         """Neighbors' relative rotations: the whole may turn together."""
-        return [(invert(T[i]) @ T[j])[:3, :3] for i, j in pairwise(trained)]
+        return [(invert(a) @ b)[:3, :3] for a, b in pairwise(T)]
 
     def error(T):
         pairs = zip(relative(T), relative(room().T_world_camera), strict=True)
         return np.mean([np.linalg.norm(a - b) for a, b in pairs])
 
     assert error(splats.T_world_camera) < 0.7 * error(moved)
-    assert np.array_equal(splats.T_world_camera[splats.held_out], moved[splats.held_out])
+
+
+def test_held_out_images_change_their_own_corrections_but_not_the_splats():
+    images = room().images.copy()
+    images[::8] //= 2
+    options = {"steps": 40, "refine_poses": True, "exposure": True}
+    usual, darker = (train(v, **options)[0] for v in (room(), replace(room(), images=images)))
+    for name in ("means", "quats", "log_scales", "opacity_logits", "sh"):
+        assert np.array_equal(getattr(usual, name), getattr(darker, name)), name
+    for name in ("T_world_camera", "exposure"):
+        differs = (getattr(usual, name) != getattr(darker, name)).any(axis=(1, 2))
+        assert np.flatnonzero(differs).tolist() == [0, 8, 16], name
+
+
+def test_exported_held_out_views_have_the_corrections_of_the_metric(tmp_path):
+    images = room().images.copy()
+    images[::8] = np.minimum(images[::8] * [1.3, 1.0, 0.7], 255)
+    tinted = replace(room(), images=images)
+    splats, metrics, _ = train(tinted, refine_poses=True, exposure=True)
+    results.export("held_out", tmp_path, [(tinted, splats)])
+    rows = json.loads((tmp_path / "splats" / "held_out.json").read_text())
+    exported = np.mean([row["psnr_db"] for row in rows])
+    assert exported == pytest.approx(metrics["held_out_psnr_db"], abs=0.02)
 
 
 @pytest.mark.slow
