@@ -12,6 +12,7 @@ from torch import Tensor
 
 from pipeline.contract import Points, Stage, Views
 from pipeline.errors import PartNotMade
+from stages._gaussians.passes import NEAR
 from stages._geometry.transforms import invert, project
 from stages.splat._contract import RenderBackend
 from stages.splat._frozen import LARGE, Paged, active_views, within_sight
@@ -34,6 +35,8 @@ A_PIXEL_OF_SIDE = 125
 320x180 and 640x360: half as many lose 1.2 and 0.6 dB, more only cost time."""
 FEWEST, MOST = 10_000, 500_000
 """Bounds of the default number of Gaussians."""
+MOST_TOO_NEAR = 0.05
+"""Largest share of the points in an average view that may lie in front of the near plane."""
 
 MOMENT_S = 3.0
 """Training time for each state of a growing place. The next state waits for it."""
@@ -86,7 +89,7 @@ def start(
     state before and those that its new views need, and its last state does if they fit it.
 
     Raises:
-        PartNotMade: There are no points.
+        PartNotMade: There are no points, or they are too near to be rendered.
     """
     options, seed = stage.config, stage.context.seed
     drawn = None if grown is None else grown.drawn_of(views)
@@ -226,8 +229,12 @@ def usual_count(training_views: TrainingViews) -> int:
 
 
 def scene_scale(views: Views, xyz: np.ndarray[Any, Any]) -> float:
-    """Return the scene's scale in world units: the footprint of 100 px of a 320 px wide image."""
-    footprints = []
+    """Return the scene's scale in world units: the footprint of 100 px of a 320 px wide image.
+
+    Raises:
+        PartNotMade: Much of the scene is in front of the near plane.
+    """
+    footprints, too_near = [], []
     for K, T in zip(views.intrinsics[::4], views.T_world_camera[::4], strict=True):
         uv, z = project(xyz, K, invert(T))
         size = views.images.shape[2:0:-1]
@@ -235,4 +242,10 @@ def scene_scale(views: Views, xyz: np.ndarray[Any, Any]) -> float:
         if inside.any():
             # Independent of the resolution: footprints are those of an image 320 px wide.
             footprints.append(float(np.median(z[inside])) / K[0, 0] * max(size) / 320)
+            too_near.append(np.mean(z[inside] < NEAR))
+    if too_near and (share := float(np.mean(too_near))) > MOST_TOO_NEAR:
+        raise PartNotMade(
+            f"{100 * share:.0f} % of the scene is nearer to the cameras than {NEAR} world units, "
+            "where splats are not rendered; enlarge the given poses, such as with pose.scale=1000"
+        )
     return 100 * float(np.median(footprints)) if footprints else 1.0

@@ -99,12 +99,21 @@ def test_a_room_comes_to_look_like_its_photographs(strategy, least_db):
     assert metrics["train_psnr_db"] > metrics["held_out_psnr_db"]
 
 
-def test_the_unit_of_length_does_not_change_the_quality():
+def scaled(factor: float) -> Views:
     T = room().T_world_camera.copy()
-    T[:, :3, 3] *= 1000
-    in_mm = replace(room(), T_world_camera=T, points=1000 * room().points)
-    found = [train(v)[1]["held_out_psnr_db"] for v in (room(), in_mm)]
-    assert found[1] == pytest.approx(found[0], abs=0.3)
+    T[:, :3, 3] *= factor
+    return replace(room(), T_world_camera=T, points=np.float32(factor) * room().points)
+
+
+def test_the_unit_of_length_does_not_change_the_quality():
+    found = [train(scaled(factor))[1]["held_out_psnr_db"] for factor in (1, 1000, 0.01)]
+    assert found[1:] == pytest.approx([found[0]] * 2, abs=0.3)
+
+
+@pytest.mark.parametrize("factor", [0.001, 0.003])
+def test_a_scene_in_front_of_the_near_plane_is_refused(factor):
+    with pytest.raises(PartNotMade, match=r"% of the scene is nearer .* pose\.scale=1000"):
+        train(scaled(factor))
 
 
 def test_equal_seeds_give_equal_bits_for_any_number_of_threads():
