@@ -6,6 +6,9 @@ not refined; keyframes without a pose are left out.
 
 Poses that disagree with the images are rejected, with the convention of their matrices that would
 agree (`_readings.py`); it is applied only if `reading` or `scale` selects it.
+
+Points, meshes and splats are float32, which has steps of 0.5 m at UTM coordinates. If the scene is
+that far from the origin, a round offset is subtracted and reported, as CloudCompare's global shift.
 """
 
 from __future__ import annotations
@@ -43,6 +46,8 @@ LEAST_DEPTHS = 30
 """Minimum number of sparse points with measured depth needed to determine the unit."""
 SAME_UNIT = 1.2
 """Maximum factor between the sparse points' depth and the sensor's for both to have one unit."""
+ROUNDING_PX = 0.1
+"""Maximum step of float32 at the cameras' coordinates, in px at the median depth."""
 MEANINGS: dict[Reading, str] = {
     "documented": "they are read as their format defines them",
     "inverse": "they are read as world-to-camera matrices",
@@ -74,7 +79,7 @@ class Config(Options):
 class Model(ColmapStage[Config]):
     """Uses the poses of the source."""
 
-    version = 3
+    version = 4
 
     def process(self, keyframes: Keyframes) -> Views:
         """Triangulate sparse points between the given poses.
@@ -106,17 +111,24 @@ class Model(ColmapStage[Config]):
         pairs = verify(matched, features, tick=lambda: None)
         self.progress(2 * count - 1, 2 * count)
         self._check(matches_of(pairs, features, cameras), posed.T_world_camera)
-        model = triangulate(
-            fill_database(features, cameras, pairs), invert(poses), seed=self.context.seed
-        )
+        database = fill_database(features, cameras, pairs)
         metric = keyframes.metric or self.config.scale is not None
-        views = views_from(
-            model,
-            posed,
-            scale="metric" if metric else "arbitrary",
-            normalize=False,
-            candidates=len(keyframes.index),
-        )
+
+        def triangulated() -> tuple[pycolmap.Reconstruction, Views]:
+            model = triangulate(database, invert(poses), seed=self.context.seed)
+            return model, views_from(
+                model,
+                posed,
+                scale="metric" if metric else "arbitrary",
+                normalize=False,
+                candidates=len(keyframes.index),
+            )
+
+        model, views = triangulated()
+        if (origin := _nearer_origin(views)).any():
+            self._report_origin(origin)
+            poses[:, :3, 3] -= origin
+            model, views = triangulated()
         views = self._in_units_of_depth(views)
         if not len(views.points):
             self.warn(
@@ -166,13 +178,20 @@ class Model(ColmapStage[Config]):
             "images or be in another order; use pose.model=colmap to estimate them"
         )
 
+    def _report_origin(self, origin: Array) -> None:
+        for axis, value in zip("xyz", origin, strict=True):
+            self.measure(f"origin_{axis}_world_units", value)
+        offset = ", ".join(f"{value:.12g}" for value in origin)
+        self.warn(
+            "the given positions are too far from their origin for the 32-bit floats of clouds and "
+            f"splats, so all results are shifted: add ({offset}) to get the given coordinates"
+        )
+
     def _in_units_of_depth(self, views: Views) -> Views:
         """Return the views, not marked as metric if the sensor's depth has another unit."""
         if views.scale != "metric" or views.depth is None:
             return views
-        xyz = views.points[views.observed_point].astype(np.float64)
-        to_camera = invert(views.T_world_camera)[views.observed_view]
-        z = np.einsum("nj,nj->n", to_camera[:, 2, :3], xyz) + to_camera[:, 2, 3]
+        z = _observed_depths(views)
         column, row = views.observed_xy.astype(np.int64).T
         height, width = views.depth.shape[1:]
         inside = (column >= 0) & (column < width) & (row >= 0) & (row < height)
@@ -192,6 +211,27 @@ class Model(ColmapStage[Config]):
             "correct decode.depth_per_m",
         )
         return replace(views, scale="arbitrary")
+
+
+def _observed_depths(views: Views) -> Array:
+    """Return the z of each observation's point in its camera, float64 [M]."""
+    xyz = views.points[views.observed_point].astype(np.float64)
+    to_camera = invert(views.T_world_camera)[views.observed_view]
+    return np.einsum("nj,nj->n", to_camera[:, 2, :3], xyz) + to_camera[:, 2, 3]
+
+
+def _nearer_origin(views: Views) -> Array:
+    """Return a round position [3] near the cameras if float32 needs one, or zeros."""
+    centers = views.T_world_camera[:, :3, 3]
+    extent = float(np.ptp(centers, axis=0).max())
+    z = np.abs(_observed_depths(views))
+    depth = float(np.median(z)) if len(z) else max(extent, 1.0)
+    step = float(np.spacing(np.float32(np.abs(centers).max())))
+    if step * views.intrinsics[0, 0, 0] <= ROUNDING_PX * depth:
+        return np.zeros(3)
+    digits = -int(np.ceil(np.log10(max(extent, depth))))
+    # Adding 0 turns -0 into 0.
+    return np.round(centers.mean(axis=0), digits) + 0.0
 
 
 def _with_poses(keyframes: Keyframes) -> Keyframes:

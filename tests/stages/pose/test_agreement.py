@@ -6,8 +6,9 @@ from itertools import pairwise
 import numpy as np
 import pycolmap
 import pytest
+from scipy.spatial import cKDTree
 
-from pipeline.contract import Keyframes, Loss
+from pipeline.contract import Keyframes, Loss, Metric, Warn
 from pipeline.errors import PartNotMade
 from stages._geometry.transforms import OPENCV_FROM_OPENGL, invert
 from stages.pose import colmap, given
@@ -182,6 +183,26 @@ def test_intrinsics_of_another_image_size_are_named(turning):
     wrong = keyframes(turning.images, intrinsics=K, T_world_camera=turning.T_world_camera)
     with pytest.raises(PartNotMade, match=r"% with 2\.00 times the given focal length: "):
         pose(wrong, given, features=400)
+
+
+@pytest.mark.parametrize(
+    ("offset", "shifted"), [([512_345.6, -5_412_345.6, 312.3], True), ([900.0, 0, -40], False)]
+)
+def test_georeferenced_poses_are_shifted_by_a_reported_offset(turning, offset, shifted):
+    far = turning.T_world_camera.copy()
+    far[:, :3, 3] += offset
+    near, _ = pose(with_poses(turning, turning.T_world_camera), given, features=400)
+    views, events = pose(with_poses(turning, far), given, features=400)
+    metrics = {event.name: event.value for event in events if isinstance(event, Metric)}
+    origin = np.array([metrics.get(f"origin_{axis}_world_units", 0) for axis in "xyz"])
+    assert origin.any() == shifted
+    warnings = [event.text for event in events if isinstance(event, Warn)]
+    assert len(warnings) == shifted
+    assert all("add ({:.0f}, {:.0f}, {:.0f}) to".format(*origin) in text for text in warnings)
+    np.testing.assert_allclose(views.T_world_camera[:, :3, 3] + origin, far[:, :3, 3], 0, 1e-8)
+    # Without the shift, float32 rounds them to 0.5 m.
+    distances, _ = cKDTree(near.points).query(views.points + origin - offset)
+    assert np.median(distances) < 1e-3
 
 
 def test_poses_in_another_unit_than_the_depth_are_named(turning):
