@@ -1,7 +1,8 @@
 """`splats/`: at each held-out camera the photograph, the splats and how they differ, side by side.
 
 `splats/held_out.json` is a list of `{"frame", "file", "psnr_db", "ssim"}`; each file shows
-photograph | splats | difference, the latter amplified threefold.
+photograph | splats | difference, the latter amplified threefold. As in training, masked pixels
+(what moves) are not compared; their difference is black.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pydantic import Field
 from pipeline.contract import Context, Options, Splats, Stage, Views
 from stages._gaussians.draw import draw
 from stages._gaussians.kernels import ThreadPool
-from stages._gaussians.ssim import ssim
+from stages._gaussians.quality import quality
 from stages._rendering.camera_path import fit_intrinsics
 from stages._rendering.video_writer import fit_width
 from stages.export._publish import publish_folder
@@ -28,9 +29,6 @@ __all__ = ["Config", "Model"]
 
 STRONGER = 3.0
 """Gain of the displayed difference: 10 gray levels are hard to see."""
-
-BEST_DB = 100.0
-"""PSNR reported for identical images."""
 
 
 class Config(Options):
@@ -55,6 +53,7 @@ class Model(Stage[Config]):
         if views.growing:
             return
         held_out = [int(k) for k in splats.held_out if 0 <= k < len(views.images)]
+        held_out = [k for k in held_out if views.masks is None or not views.masks[k].all()]
         if not held_out:
             return
         pool = ThreadPool(self.context.threads)
@@ -80,21 +79,20 @@ class Model(Stage[Config]):
             drawn = replace(drawn, rgb=np.clip(drawn.rgb @ affine[:, :3].T + affine[:, 3], 0, 1))
         photograph = views.images[k].astype(np.float32) / 255
         difference = drawn.rgb - photograph
+        mask = None if views.masks is None else views.masks[k]
+        if mask is not None:
+            difference[mask] = 0
         panels = [views.images[k], drawn.bytes(), _shown(difference)]
         strip = np.hstack([fit_width(panel, self.config.width) for panel in panels])
         frame = int(views.index[k])
         name = f"held_out_{frame:06d}.jpg"
-        quality = [cv2.IMWRITE_JPEG_QUALITY, self.config.quality]
-        encoded = cv2.imencode(".jpg", cv2.cvtColor(strip, cv2.COLOR_RGB2BGR), quality)[1]
+        options = [cv2.IMWRITE_JPEG_QUALITY, self.config.quality]
+        encoded = cv2.imencode(".jpg", cv2.cvtColor(strip, cv2.COLOR_RGB2BGR), options)[1]
         # cv2.imwrite only returns False on a full disk; writing the bytes raises.
         (folder / name).write_bytes(encoded.tobytes())
-        error = float(np.mean(difference.astype(np.float64) ** 2))
-        return {
-            "frame": frame,
-            "file": name,
-            "psnr_db": min(-10 * float(np.log10(max(error, 1e-30))), BEST_DB),
-            "ssim": ssim(drawn.rgb, photograph),
-        }
+        measured = quality(drawn.rgb, photograph, mask)
+        assert measured is not None
+        return {"frame": frame, "file": name, "psnr_db": measured[0], "ssim": measured[1]}
 
 
 def _shown(difference: npt.NDArray[np.float32]) -> npt.NDArray[np.uint8]:

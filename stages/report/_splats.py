@@ -99,9 +99,10 @@ def _held_out(views: list[_View], count: int) -> list[Markup]:
             tag("figure", picture, tag("figcaption", said), class_="card strip-of-three")
         )
     shown = "" if len(views) == count else f"; {amount(len(views))} of {amount(count)} are shown"
+    legend = "Photograph · splats · difference without masked pixels, three times as strong"
     return [
         tag("h3", "Views that training never saw"),
-        tag("p", f"Photograph · splats · difference, three times as strong{shown}", class_="quiet"),
+        tag("p", legend + shown, class_="quiet"),
         tag("div", figures, class_="strips"),
     ]
 

@@ -23,9 +23,9 @@ from stages._geometry.transforms import invert
 __all__ = ["LARGE", "Paged", "active_views", "within_sight"]
 
 LARGE = 160
-"""Number of views above which parts of a place are frozen. Holes are then no longer filled. On a walk
-through four rooms, freezing from 32 to 80 views on changes the held-out PSNR by +0.1 to +0.5 dB,
-but that of the worst view by +0.2 to -2.3 dB."""
+"""Number of views above which parts of a place are frozen. Holes are then no longer filled. On a
+walk through four rooms, freezing from 32 to 80 views on changes the held-out PSNR by +0.1 to +0.5
+dB, but that of the worst view by +0.2 to -2.3 dB."""
 NEWEST, OLD = 16, 8
 """Number of newest views that are trained on, and of successive old ones."""
 MARGIN = 0.1

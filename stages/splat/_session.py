@@ -13,6 +13,7 @@ import torch
 
 from pipeline.contract import Points, Splats, Stage, Views
 from pipeline.errors import OutputError
+from stages._gaussians.quality import Quality
 from stages.splat._checkpoint import key_of, read, write
 from stages.splat._contract import RenderBackend
 from stages.splat._frozen import Paged
@@ -20,7 +21,7 @@ from stages.splat._grown import Grown
 from stages.splat._memory import fits
 from stages.splat._options import TrainingOptions
 from stages.splat._start import planned_steps, start
-from stages.splat._train import Quality, Trainer
+from stages.splat._train import Trainer
 
 __all__ = ["Session"]
 

@@ -13,7 +13,7 @@ from torch.nn import Parameter
 
 from pipeline.contract import Views
 from pipeline.errors import PartNotMade
-from stages._gaussians.ssim import ssim
+from stages._gaussians.quality import Quality, quality
 from stages._geometry.transforms import invert
 from stages.splat._contract import RenderBackend, Rendering
 from stages.splat._corrections import Corrections
@@ -23,7 +23,7 @@ from stages.splat._options import TrainingOptions
 from stages.splat._schedule import Budget, Schedule
 from stages.splat._training_views import TrainingView, TrainingViews
 
-__all__ = ["RATES", "SQUARES", "Quality", "Trainer"]
+__all__ = ["RATES", "SQUARES", "Trainer"]
 
 RATES = {
     "means": 5.5e-4,
@@ -54,9 +54,6 @@ MOST_OFTEN = 4
 """How many times a view that lags behind is trained on while the others are once."""
 LEAST = 100
 """Number of Gaussians below which running out of memory is an error."""
-
-Quality = tuple[float, float]
-"""PSNR in dB and SSIM."""
 
 Tensors = dict[str, dict[str, Tensor]]
 """Parameters (`value`) and both moments of their optimizers (`exp_avg`, `exp_avg_sq`), by name."""
@@ -373,14 +370,10 @@ class Trainer:
         found = []
         for number in numbers.tolist():
             view = self.training_views.get(number)
-            share = 1.0 if view.mask is None else 1 - float(view.mask.float().mean())
-            if share == 0:
-                continue
-            image = _with_masked_pixels(self.draw(view).clamp(0, 1), view)
-            error = float(torch.mean((image - view.target) ** 2)) / share
-            # Masked pixels are equal and must not raise the score.
-            alike = 1 - (1 - ssim(image.cpu().numpy(), view.target.cpu().numpy())) / share
-            found.append((-10 * math.log10(max(error, 1e-10)), alike))
+            image, target = self.draw(view).clamp(0, 1).cpu().numpy(), view.target.cpu().numpy()
+            mask = None if view.mask is None else view.mask.cpu().numpy()
+            if (one := quality(image, target, mask)) is not None:
+                found.append(one)
         if not found:
             return math.nan, math.nan
         psnr, alike = np.mean(found, axis=0)

@@ -115,6 +115,22 @@ def test_held_out_views_beside_their_photographs(run_folder, parcel):
         assert psnr_db(strip[:, 640:], strong * 255) > 22
 
 
+def test_what_is_masked_is_not_compared(parcel, tmp_path):
+    views, splats = parcel
+    first, second = splats.held_out[:2]
+    images, masks = views.images.copy(), np.zeros(views.images.shape[:3], np.bool_)
+    images[first, :, :160], masks[first, :, :160], masks[second] = 255, True, True
+    results.export("held_out", tmp_path, [(replace(views, images=images, masks=masks), splats)])
+    rows = json.loads((tmp_path / "splats" / "held_out.json").read_text())
+    assert [row["frame"] for row in rows] == [6, 30, 42, 54], "nothing is left of the second"
+    drawn = draw(splats, splats.intrinsics[first], splats.T_world_camera[first], splats.size)
+    rest = drawn.rgb[:, 160:], images[first, :, 160:]
+    assert rows[0]["psnr_db"] == pytest.approx(psnr_db(255 * rest[0], rest[1]), abs=0.02)
+    assert rows[0]["ssim"] == pytest.approx(ssim(rest[0], rest[1] / 255), abs=0.02)
+    strip = cv2.imread(str(tmp_path / "splats" / rows[0]["file"]))
+    assert strip[:, 660:780].max() < 5 < strip[:, 820:].mean()
+
+
 def test_nothing_held_out_is_no_folder(parcel, tmp_path):
     views, splats = parcel
     nothing = replace(splats, held_out=np.empty(0, np.int32))
