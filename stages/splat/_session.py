@@ -34,6 +34,9 @@ ROUND_FROM = 0.45
 """Share at which later rounds begin: full resolution, and growth nearly over."""
 SOME = 4
 """Number of held-out views that are measured while the training goes on."""
+POOR_DB, OVERFIT_DB = 16.0, 5.0
+"""Held-out PSNR below which splats are reported, if that of the trained views is this much higher.
+Measured: photos of a street 11 and 20 dB, which is fog; a drive 23 and 27, the fox 26 and 30."""
 PAUSE_S = 10.0
 """Time without training from which the curve shows a pause."""
 
@@ -174,6 +177,12 @@ class Session:
             usual = self._quality(trained[:: max(1, len(trained) // 8)])
             if usual is not None:
                 measure("train_psnr_db", usual[0])
+                if quality is not None and quality[0] < min(POOR_DB, usual[0] - OVERFIT_DB):
+                    self._stage.warn(
+                        f"the splats only fit the views they were trained on ({usual[0]:.1f} dB), "
+                        f"not those between them ({quality[0]:.1f} dB): the images are too far "
+                        "apart or differ in exposure, or their poses are wrong; record more densely"
+                    )
             if self._before is not None:
                 measure("growing_cpu_s", self._before.cpu_s)
                 measure("cpu_s", time.process_time() - self._cpu_s)

@@ -182,6 +182,17 @@ def test_poses_that_are_off_are_refined():
     assert error(splats.T_world_camera) < 0.7 * error(moved)
 
 
+def test_splats_that_only_fit_the_trained_views_are_reported():
+    images = room().images.copy()
+    images[::8] = 255 - images[::8]
+    _, metrics, (warning,) = train(replace(room(), images=images))
+    assert warning.startswith("the splats only fit the views they were trained on (")
+    assert f"between them ({metrics['held_out_psnr_db']:.1f} dB)" in warning
+    _, untrained, warnings = train(replace(room(), images=255 - room().images), steps=0)
+    assert untrained["held_out_psnr_db"] < 16
+    assert warnings == []
+
+
 def test_held_out_images_change_their_own_corrections_but_not_the_splats():
     images = room().images.copy()
     images[::8] //= 2
