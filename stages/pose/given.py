@@ -24,7 +24,7 @@ from stages._geometry.transforms import invert
 from stages.pose._mapping.cameras import cameras_for
 from stages.pose._mapping.colmap_stage import ColmapStage
 from stages.pose._mapping.mapper import fill_database, triangulate
-from stages.pose._mapping.views import views_from
+from stages.pose._mapping.views import observed_depths, views_from
 from stages.pose._matching.epipolar import ViewMatches, matches_of
 from stages.pose._matching.failure_reasons import listed
 from stages.pose._matching.front_end import SiftFrontEnd
@@ -114,7 +114,7 @@ class Model(ColmapStage[Config]):
         database = fill_database(features, cameras, pairs)
         metric = keyframes.metric or self.config.scale is not None
 
-        def triangulated() -> tuple[pycolmap.Reconstruction, Views]:
+        def triangulated(poses: Array) -> tuple[pycolmap.Reconstruction, Views]:
             model = triangulate(database, invert(poses), seed=self.context.seed)
             return model, views_from(
                 model,
@@ -124,11 +124,12 @@ class Model(ColmapStage[Config]):
                 candidates=len(keyframes.index),
             )
 
-        model, views = triangulated()
+        # Whether the origin is too far depends on the depth, which only the points show.
+        model, views = triangulated(poses)
         if (origin := _nearer_origin(views)).any():
             self._report_origin(origin)
             poses[:, :3, 3] -= origin
-            model, views = triangulated()
+            model, views = triangulated(poses)
         views = self._in_units_of_depth(views)
         if not len(views.points):
             self.warn(
@@ -191,7 +192,7 @@ class Model(ColmapStage[Config]):
         """Return the views, not marked as metric if the sensor's depth has another unit."""
         if views.scale != "metric" or views.depth is None:
             return views
-        z = _observed_depths(views)
+        z = _depths_of(views)
         column, row = views.observed_xy.astype(np.int64).T
         height, width = views.depth.shape[1:]
         inside = (column >= 0) & (column < width) & (row >= 0) & (row < height)
@@ -213,18 +214,17 @@ class Model(ColmapStage[Config]):
         return replace(views, scale="arbitrary")
 
 
-def _observed_depths(views: Views) -> Array:
-    """Return the z of each observation's point in its camera, float64 [M]."""
-    xyz = views.points[views.observed_point].astype(np.float64)
-    to_camera = invert(views.T_world_camera)[views.observed_view]
-    return np.einsum("nj,nj->n", to_camera[:, 2, :3], xyz) + to_camera[:, 2, 3]
+def _depths_of(views: Views) -> Array:
+    return observed_depths(
+        views.T_world_camera, views.points, views.observed_point, views.observed_view
+    )
 
 
 def _nearer_origin(views: Views) -> Array:
     """Return a round position [3] near the cameras if float32 needs one, or zeros."""
     centers = views.T_world_camera[:, :3, 3]
     extent = float(np.ptp(centers, axis=0).max())
-    z = np.abs(_observed_depths(views))
+    z = np.abs(_depths_of(views))
     depth = float(np.median(z)) if len(z) else max(extent, 1.0)
     step = float(np.spacing(np.float32(np.abs(centers).max())))
     if step * views.intrinsics[0, 0, 0] <= ROUNDING_PX * depth:

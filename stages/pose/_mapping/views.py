@@ -17,7 +17,7 @@ from stages.pose._mapping.undistortion import UndistortedKeyframes, pinhole
 
 pycolmap = later("pycolmap")
 
-__all__ = ["views_from"]
+__all__ = ["observed_depths", "views_from"]
 
 LEAST_ANGLE_DEG = 0.5
 """Triangulation angle below which a point only serves the poses of a turn, and is left out."""
@@ -79,6 +79,19 @@ def views_from(
     )
 
 
+def observed_depths(T_world_camera: Array, xyz: Array, point: Array, view: Array) -> Array:
+    """Return the z of each observed point in its camera, float64 [M], in world units.
+
+    Args:
+        T_world_camera: Poses, float64 [K, 4, 4].
+        xyz: Points in world coordinates, [P, 3].
+        point: Row of `xyz` of each observation, [M].
+        view: Row of `T_world_camera` of each observation, [M].
+    """
+    to_camera = invert(T_world_camera)[view]
+    return np.einsum("nj,nj->n", to_camera[:, 2, :3], xyz[point]) + to_camera[:, 2, 3]
+
+
 def _observations(arrays: ModelArrays, images: list[pycolmap.Image]) -> tuple[Array, Array, Array]:
     """Return point index, view index and undistorted pixel of every observation."""
     point, view, _, xy = arrays.observations()
@@ -108,8 +121,7 @@ def _measured(arrays: ModelArrays, centers: Array, point: Array, view: Array) ->
 
 def _normalized(poses: Array, xyz: Array, point: Array, view: Array) -> tuple[Array, Array]:
     R_up = upright(poses)
-    to_camera = invert(poses)[view]
-    z = np.einsum("nj,nj->n", to_camera[:, 2, :3], xyz[point]) + to_camera[:, 2, 3]
+    z = observed_depths(poses, xyz, point, view)
     unit = float(np.median(z[z > 0])) if np.any(z > 0) else 1.0
     xyz = xyz @ R_up.T / unit
     origin = np.median(xyz, axis=0) if len(xyz) else np.zeros(3)
