@@ -12,6 +12,7 @@ import numpy as np
 
 from pipeline.atomic import FLUSHED_TOGETHER, flush_to_disk, replacing
 from pipeline.contract import Array, Artifact, Stage, Views
+from stages.export._place_folders import images_in
 from stages.export._publish import publish_folder
 
 __all__ = ["ImageFormat", "ImageWriter", "find_images", "finite_views", "image_name"]
@@ -21,6 +22,8 @@ ImageFormat = Literal["jpg", "png"]
 EVERY = 16
 """Stride of the pixels that tell whether an image has changed: a lens whose distortion is estimated
 again moves all of them."""
+UNKNOWN = -1
+"""Checksum that no image has."""
 
 
 def image_name(index: int, suffix: ImageFormat) -> str:
@@ -66,6 +69,11 @@ class ImageWriter:
     def _renew(self, names: list[str], views: Views) -> None:
         assert self._stage.context.folder is not None, "exporters are opened with a run folder"
         folder = self._stage.context.folder / "images"
+        if not self._written:
+            # After a restart, the files that are there must still be removed in their turn.
+            found = (path.name for path in folder.glob(f"[0-9]*.{self._suffix}"))
+            self._written = dict.fromkeys(found, UNKNOWN)
+            self._needed = {path.name for path in images_in(self._stage.context.folder)}
         checksums = [zlib.crc32(image[::EVERY, ::EVERY].tobytes()) for image in views.images]
         changed = [k for k, name in enumerate(names) if self._written.get(name) != checksums[k]]
         for start in range(0, len(changed), FLUSHED_TOGETHER):

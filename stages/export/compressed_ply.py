@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract import Options, Splats, Stage
+from pipeline.contract import Options, Splats, Stage, Views
 from stages._formats.gaussian_encoding import (
     not_empty,
     opacity_bytes,
@@ -23,7 +23,7 @@ from stages._formats.gaussian_encoding import (
 )
 from stages._formats.morton_order import morton_order
 from stages._gaussians.spherical_harmonics import SH0
-from stages.export._publish import publish
+from stages.export._place_folders import publish_splats
 
 __all__ = ["Config", "Model"]
 
@@ -56,15 +56,14 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
-    def process(self, splats: Splats) -> None:
+    def process(self, splats: Splats, views: Views | None = None) -> None:
         """Write the scene.
 
         Raises:
             PartNotMade: There are no Gaussians.
         """
         kept = not_empty(writable(self, splats, NAME), NAME)
-        with publish(self, NAME, "splats") as path:
-            write_compressed_ply(path, kept)
+        publish_splats(self, NAME, views, lambda path: write_compressed_ply(path, kept))
 
 
 def write_compressed_ply(path: Path, splats: Splats) -> None:

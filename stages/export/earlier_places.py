@@ -37,8 +37,12 @@ from stages.export._stretches import CLOUD, TRAJECTORY, Stretch, way_to, write_j
 
 __all__ = ["Config", "Model"]
 
-SURFACE, SPLATS = (CLOUD, "mesh.ply"), "splats.ply"
-FILES = (CAMERAS, TRAJECTORY, *SURFACE, SPLATS)
+SURFACE = CLOUD, "mesh.ply", "objects.json"
+SPLATS = "splats.ply"
+OTHER_SPLATS = "splats.spz", "splats.splat", "splats.compressed.ply", "splats.glb"
+"""The other formats that are written while a place grows."""
+ALL_SPLATS = SPLATS, *OTHER_SPLATS
+FILES = CAMERAS, TRAJECTORY, *SURFACE, *ALL_SPLATS
 MODEL = "sparse/0"
 WHOLE_WAY = "whole way"
 PRUNED = (
@@ -90,12 +94,11 @@ class Model(Stage[Config]):
             if here and not continued(here) and here not in earlier.values():
                 _keep(folder, root)
             if here and index.isdisjoint(here):
-                for name in (SPLATS, *(SURFACE if points is None else ())):
-                    (folder / name).unlink(missing_ok=True)
+                _remove(folder, *ALL_SPLATS, *(SURFACE if points is None else ()))
                 here = set[int]()
             if here and views.growing and max(index) < max(here) and continued(here):
                 # Its splats have been trained on views that were wrong.
-                (folder / SPLATS).unlink(missing_ok=True)
+                _remove(folder, *ALL_SPLATS)
             if here and not views.growing:
                 _leave_world(folder, root, Stretch.of(views, points))
             if views.growing and again:
@@ -103,6 +106,9 @@ class Model(Stage[Config]):
                 first = min(again, key=lambda other: min(earlier[other]))
                 if not here or min(earlier[first]) < min(here):
                     _bring_back(first, folder)
+            if not views.growing:
+                largest_first = sorted(again, key=lambda other: -len(earlier[other]))
+                _inherit_splats(largest_first, folder, Stretch.of(views, points))
             if views.growing or points is not None:
                 for other in again:
                     remove_folder(other)
@@ -247,22 +253,39 @@ def _leave_world(folder: Path, root: Path, finished: Stretch) -> None:
     if finished.points is None and grown.points is not None:
         if keyframes_in(folder) not in map(keyframes_in, earlier_places(root)):
             _keep(folder, root)
-        for name in SURFACE:
-            (folder / name).unlink(missing_ok=True)
-    if not (folder / SPLATS).is_file():
-        return
-    moved = grown.in_world_of(finished)
-    if moved is None:
-        (folder / SPLATS).unlink()
-        return
-    with replacing(folder / SPLATS) as path:
-        write_gaussian_ply(path, moved_splats(read_splats(folder / SPLATS), *moved.moved))
+        _remove(folder, *SURFACE)
+    _remove(folder, *OTHER_SPLATS)
+    if not _move_splats(folder, folder, finished):
+        _remove(folder, SPLATS)
+
+
+def _inherit_splats(earlier: list[Path], folder: Path, finished: Stretch) -> None:
+    """Give a finished place without splats those of the first earlier one that has some."""
+    for other in earlier:
+        if not (folder / SPLATS).is_file():
+            _move_splats(other, folder, finished)
+
+
+def _move_splats(source: Path, target: Path, finished: Stretch) -> bool:
+    """Write the splats of a folder in the world of a finished place; return whether they fit it."""
+    grown = _stretches([source]).get(source)
+    moved = grown and grown.in_world_of(finished)
+    if moved is None or not (source / SPLATS).is_file():
+        return False
+    with replacing(target / SPLATS) as path:
+        write_gaussian_ply(path, moved_splats(read_splats(source / SPLATS), *moved.moved))
+    return True
 
 
 def _bring_back(earlier: Path, folder: Path) -> None:
     """Replace surface and splats in the run folder by those of an earlier place."""
-    for name in (*SURFACE, SPLATS):
+    for name in (*SURFACE, *ALL_SPLATS):
         if (earlier / name).is_file():
             (earlier / name).replace(folder / name)
         else:
-            (folder / name).unlink(missing_ok=True)
+            _remove(folder, name)
+
+
+def _remove(folder: Path, *names: str) -> None:
+    for name in names:
+        (folder / name).unlink(missing_ok=True)

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract import Options, Splats, Stage
+from pipeline.contract import Options, Splats, Stage, Views
 from stages._formats.gaussian_encoding import (
     not_empty,
     opacities,
@@ -25,7 +25,7 @@ from stages._formats.glb_writer import ARRAY, GlbWriter, linear_rgba
 from stages._gaussians.spherical_harmonics import SH0
 from stages._gaussians.turned_splats import turned_splats
 from stages._geometry.transforms import y_up
-from stages.export._publish import publish
+from stages.export._place_folders import publish_splats
 
 __all__ = ["Config", "Model"]
 
@@ -43,7 +43,7 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
-    def process(self, splats: Splats) -> None:
+    def process(self, splats: Splats, views: Views | None = None) -> None:
         """Write the scene.
 
         Raises:
@@ -81,8 +81,7 @@ class Model(Stage[Config]):
             "scenes": [{"nodes": [node]}],
             "scene": 0,
         }
-        with publish(self, NAME, "splats") as path:
-            glb.write(path)
+        publish_splats(self, NAME, views, glb.write)
 
 
 def _attributes(splats: Splats) -> dict[str, npt.NDArray[Any]]:

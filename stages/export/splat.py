@@ -6,7 +6,7 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from pipeline.contract import Options, Splats, Stage
+from pipeline.contract import Options, Splats, Stage, Views
 from pipeline.errors import PartNotMade
 from stages._formats.gaussian_encoding import (
     opacity_bytes,
@@ -18,7 +18,7 @@ from stages._formats.gaussian_encoding import (
     writable,
 )
 from stages._gaussians.spherical_harmonics import SH0
-from stages.export._publish import publish
+from stages.export._place_folders import publish_splats
 
 __all__ = ["Config", "Model"]
 
@@ -47,7 +47,7 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
-    def process(self, splats: Splats) -> None:
+    def process(self, splats: Splats, views: Views | None = None) -> None:
         """Write the scene.
 
         Raises:
@@ -62,10 +62,9 @@ class Model(Stage[Config]):
                 "export splats.ply"
             )
         warn_of_blur(self, splats, NAME)
-        table = pack(visible)
-        with publish(self, NAME, "splats") as path, path.open("wb") as file:
-            # Unlike `write`, `tofile` does not report a full disk.
-            file.write(table.view(np.uint8).data)
+        # `tofile` would not report a full disk.
+        data = pack(visible).view(np.uint8).data
+        publish_splats(self, NAME, views, lambda path: path.write_bytes(data))
 
 
 def pack(splats: Splats) -> np.ndarray:

@@ -18,7 +18,7 @@ import numpy.typing as npt
 import pyarrow as pa
 from pydantic import Field
 
-from pipeline.contract import Options, Splats, Stage
+from pipeline.contract import Options, Splats, Stage, Views
 from pipeline.errors import PartNotMade
 from stages._formats.gaussian_encoding import (
     not_empty,
@@ -28,7 +28,7 @@ from stages._formats.gaussian_encoding import (
     to_bytes,
     writable,
 )
-from stages.export._publish import publish
+from stages.export._place_folders import publish_splats
 
 __all__ = ["Config", "Model"]
 
@@ -85,7 +85,7 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
-    def process(self, splats: Splats) -> None:
+    def process(self, splats: Splats, views: Views | None = None) -> None:
         """Write the scene.
 
         Raises:
@@ -105,8 +105,7 @@ class Model(Stage[Config]):
                 f"{NAME} changes the size of {clamped} Gaussians: "
                 f"it knows {_sizes()} world units alone; splats.ply has them all"
             )
-        with publish(self, NAME, "splats") as path:
-            write_spz(path, kept, bits, self.config)
+        publish_splats(self, NAME, views, lambda path: write_spz(path, kept, bits, self.config))
 
 
 def fractional_bits(splats: Splats) -> int:

@@ -13,7 +13,8 @@ from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import rotation_from_wxyz
 from stages._rendering.run_cameras import RunCameras
-from stages.export import _renewal
+from stages.export import _renewal, mesh
+from stages.export.earlier_places import OTHER_SPLATS
 from tests.support import results, splat_scenes
 
 KITCHEN, HALL, CELLAR = range(0, 6), range(10, 15), range(20, 24)
@@ -55,10 +56,10 @@ def held(folder: Path) -> tuple[list[int], int | None, int | None, int | None]:
     assert sorted(f"images/{image.name}" for image in model.images.values()) == list(cameras.files)
     assert all((folder / file).is_file() for file in cameras.files)
     surfaces = (folder / name for name in ("points.ply", "mesh.ply"))
-    cloud, mesh = (int(read_ply(path).rgb[0, 0]) if path.exists() else None for path in surfaces)
+    cloud, faces = (int(read_ply(path).rgb[0, 0]) if path.exists() else None for path in surfaces)
     path = folder / "splats.ply"
     splats = len(read_splats(path).means) - 50 if path.exists() else None
-    return cameras.index.tolist(), cloud, mesh, splats
+    return cameras.index.tolist(), cloud, faces, splats
 
 
 def earlier(folder: Path) -> list[Path]:
@@ -126,6 +127,47 @@ def test_finished_places_replace_them(run):
     assert [held(folder)[0] for folder in earlier(run)] == [[*HALL]]
     write(run / "places" / "1", HALL, growing=False)
     assert [path.name for path in (run / "places").iterdir()] == ["1"]
+
+
+def test_each_of_several_finished_places_keeps_its_grown_splats(run):
+    train(run, HALL)
+    before = read_splats(earlier(run)[0] / "splats.ply")
+    write(run, KITCHEN, growing=False, T_world_camera=in_other_world())
+    write(run / "places" / "1", HALL, growing=False)
+    assert (held(run)[3], held(run / "places" / "1")[3]) == (0, 10)
+    after = read_splats(run / "splats.ply")
+    assert after.means == pytest.approx(2.5 * before.means @ TURN.T + SHIFT, abs=1e-4)
+    states = [(views_of(KITCHEN, growing=one), before) for one in (True, False)]
+    (warning,) = results.export("splats", run, states).warnings
+    assert warning.startswith("places/1/splats.ply is as it had grown")
+
+
+def test_other_formats_and_objects_stay_with_their_place(tmp_path):
+    def export(place: range) -> None:
+        for model in ("spz", "splat", "compressed_ply", "gltf_splats"):
+            results.export(model, tmp_path, [(views_of(place), splat_scenes.scene(count=50))])
+
+    def found(folder: Path) -> set[str]:
+        return {name for name in (*OTHER_SPLATS, "objects.json") if (folder / name).exists()}
+
+    write(tmp_path, KITCHEN)
+    export(KITCHEN)
+    results.export("objects", tmp_path, [(results.objects("cup", (0, 0, 3)),)])
+    write(tmp_path, HALL, surface=False)
+    export(KITCHEN)
+    assert (len(found(earlier(tmp_path)[0])), found(tmp_path)) == (5, set())
+    export(HALL)
+    assert found(tmp_path) == set(OTHER_SPLATS)
+    write(tmp_path, HALL, growing=False, T_world_camera=in_other_world()[: len(HALL)])
+    assert not found(tmp_path), "they are in another world"
+
+
+def test_images_of_dropped_keyframes_are_removed_after_a_restart(tmp_path):
+    write(tmp_path, range(6))
+    stage, _ = results.opened("export", "colmap", tmp_path)
+    for first, end in ((0, 9), (3, 9)):
+        stage.process(views_of(range(3, 9)))
+        assert sorted(int(one.stem) for one in tmp_path.glob("images/*")) == [*range(first, end)]
 
 
 def test_one_that_was_not_finished_is_listed_with_a_warning(run):
@@ -237,6 +279,37 @@ def test_the_mesh_of_another_place_is_written_at_once(tmp_path, monkeypatch):
     shade = read_ply(tmp_path / "mesh.ply").rgb[0, 0]
     stage.close()
     assert shade == 10
+
+
+@pytest.mark.parametrize("then", ["another place", "one without a surface", "during the write"])
+def test_a_mesh_that_waits_is_written_to_its_own_place(tmp_path, monkeypatch, then):
+    def state(place: range, shade: int | None) -> None:
+        views, points = views_of(place), [] if shade is None else [points_of(range(shade, 99))]
+        for model in EXPORTS:
+            if model != "mesh":
+                results.export(model, tmp_path, [(views, *points)])
+            elif points:
+                stage.process(*points, views=views)
+
+    def interrupted(*arguments):
+        monkeypatch.setattr(mesh._State, "write", written)
+        state(HALL, None)
+        return written(*arguments)
+
+    # The test takes the part of the thread.
+    monkeypatch.setattr(mesh.Rewriter, "request", lambda _: None)
+    (stage, _), written = results.opened("export", "mesh", tmp_path), mesh._State.write
+    state(KITCHEN, 1)
+    state(KITCHEN, 2)
+    if then == "during the write":
+        monkeypatch.setattr(mesh._State, "write", interrupted)
+    else:
+        state(HALL, 3 if then == "another place" else None)
+    stage._write_latest()
+    shown = held(tmp_path)[2]
+    stage.finish()
+    assert shown == held(tmp_path)[2] == (3 if then == "another place" else None)
+    assert held(earlier(tmp_path)[0])[1:3] == (2, 2)
 
 
 def test_it_precedes_the_files_of_the_place():
