@@ -214,7 +214,7 @@ class Model(LearnedStage[Config]):
             raise PartNotMade(
                 f"depth needs images of at least {least} px per side, got {columns}x{rows}"
             )
-        self._quality = self._left.exchange(self._quality, set(views.index.tolist()))
+        self._quality = self._left.exchange(self._quality, views)
         if views.incremental:
             self._predictions.follow(views)
             depth = self._growing.update(views, late=self.context.late)

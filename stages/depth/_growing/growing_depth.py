@@ -117,7 +117,7 @@ class GrowingDepth:
             PartNotMade: No view has depth; see `PhotometricDepth.depth`.
         """
         index = views.index.tolist()
-        self._change_place(set(index))
+        self._change_place(views)
         before = np.roll(views.T_world_camera, 1, axis=0)
         steps = invert(before) @ views.T_world_camera
         # The first view has the last one before it, which is another one every time.
@@ -145,10 +145,10 @@ class GrowingDepth:
         unknown = np.full(views.images.shape[1:3], np.nan, np.float32)
         return stack.of([self._maps.get(i, unknown) for i in index], lambda depth: depth)
 
-    def _change_place(self, index: set[int]) -> None:
+    def _change_place(self, views: Views) -> None:
         """Put aside the maps of a place that was left, and take up those of one that is back."""
         made = {i: (depth, self._cameras[i]) for i, depth in self._maps.items()}
-        made = self._left.exchange(made, index)
+        made = self._left.exchange(made, views)
         self._maps = {i: depth for i, (depth, _) in made.items()}
         self._cameras = {i: camera for i, (_, camera) in made.items()}
 
@@ -190,8 +190,7 @@ class GrowingDepth:
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]
     ) -> None:
         """Estimate the depth of some views with the help of those beside them."""
-        around = np.convolve(due, np.ones(2 * BESIDE + 1))[BESIDE:-BESIDE]
-        rows = np.flatnonzero(around)
+        rows = np.flatnonzero(_near(due))
         wanted = np.flatnonzero(due[rows]).tolist()
         index = views.index[rows].tolist()
         known = {n: self._estimates[i][0] for n, i in enumerate(index) if i in self._estimates}
@@ -205,6 +204,11 @@ class GrowingDepth:
         self._estimates |= {index[n]: (made, cameras[index[n]]) for n, made in known.items()}
 
 
+def _near(some: npt.NDArray[np.bool_]) -> npt.NDArray[np.bool_]:
+    """Return which views are at most `BESIDE` away from one of some; bool [K]."""
+    return np.convolve(some, np.ones(2 * BESIDE + 1))[BESIDE:-BESIDE] > 0
+
+
 def _urgent(
     outdated: npt.NDArray[np.bool_], has_map: npt.NDArray[np.bool_], *, late: bool
 ) -> npt.NDArray[np.bool_]:
@@ -213,6 +217,8 @@ def _urgent(
     is_new = rows > np.flatnonzero(has_map).max(initial=-1)
     new, older = rows[is_new], rows[~is_new]
     urgent = np.zeros_like(outdated)
+    # As after a join with a place whose maps were not kept: no other map shows what they see.
+    urgent[older[~_near(has_map)[older]][::2]] = True
     if late or len(new) >= MANY:
         urgent[new[::2]] = True
     else:

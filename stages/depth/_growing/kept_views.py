@@ -36,20 +36,28 @@ class LeftPlaces(Generic[T]):
         self._nbytes = nbytes
         self._places: list[dict[int, T]] = []
 
-    def exchange(self, values: dict[int, T], index: set[int]) -> dict[int, T]:
+    def exchange(self, values: dict[int, T], views: Views) -> dict[int, T]:
         """Return the values for the frames of a state, given those of the state before.
 
-        These are put aside if the two have no frame in common.
+        These are put aside if the two have no frame in common. Of a place that is too large by
+        itself, evenly spaced ones are kept.
         """
+        index, first = set(views.index.tolist()), views.dropped_before
         if values and index.isdisjoint(values):
             self._places.append(values)
         found = {i: place[i] for place in [values, *self._places] for i in index & place.keys()}
-        self._places = [place for place in self._places if index.isdisjoint(place)]
-        sizes = [sum(map(self._nbytes, place.values())) for place in self._places]
-        while sum(sizes) > LEFT_BYTES:
+        left = (sorted(place.items()) for place in self._places if index.isdisjoint(place))
+        places = [some for items in left if (some := [one for one in items if one[0] >= first])]
+        sizes = [sum(self._nbytes(value) for _, value in place) for place in places]
+        while sum(sizes) > LEFT_BYTES and len(places) > 1:
             # A small place is soon estimated again, and is often a false start.
             smallest = sizes.index(min(sizes))
-            del self._places[smallest], sizes[smallest]
+            del places[smallest], sizes[smallest]
+        if sum(sizes) > LEFT_BYTES:
+            (place,) = places
+            rows = np.linspace(0, len(place) - 1, len(place) * LEFT_BYTES // sizes[0]).round()
+            places = [[place[int(row)] for row in rows]]
+        self._places = list(map(dict, places))
         return found
 
 
@@ -90,7 +98,7 @@ class ImageMaps:
 
     def follow(self, views: Views) -> None:
         """Continue with a state of the place, and forget the views that it has dropped."""
-        self._maps = self._left.exchange(self._maps, set(views.index.tolist()))
+        self._maps = self._left.exchange(self._maps, views)
 
     def of(
         self, views: Views, make: Callable[[list[int]], Iterable[Map]], again: int | None = None

@@ -282,6 +282,49 @@ def test_the_depth_of_places_that_were_left_takes_bounded_memory(
     assert [sorted(place) for place in growing._left._places] == [views.index[2:4].tolist()]
 
 
+def long_way(views: Views, frames: range, dropped_before: int = 0) -> Views:
+    """Return a state of a camera that moves steadily."""
+    some = part(without_observations(views), [0] * len(frames), growing=True)
+    poses = some.T_world_camera.copy()
+    poses[:, 0, 3] = 0.1 * np.array(frames)
+    index = np.array(frames)
+    return dataclasses.replace(
+        some, index=index, T_world_camera=poses, dropped_before=dropped_before
+    )
+
+
+def maps_on_return(views: Views, *states: tuple[range, int]) -> tuple[list[int], list[int]]:
+    """Return the frames of the last state, which is late, whose maps were kept, and made for it."""
+    estimator = Counter()
+    growing = GrowingDepth(estimator)
+    for state in states[:-1]:
+        growing.update(dataclasses.replace(long_way(views, *state), archived=True))
+    before, last = len(estimator.asked), long_way(views, *states[-1])
+    call = growing.update(last, late=True)[:, 0, 0]
+    return last.index[call <= before].tolist(), last.index[call > before].tolist()
+
+
+@pytest.fixture
+def ten_maps(views: Views, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kept_views, "LEFT_BYTES", 10 * 4 * views.images[0, :, :, 0].size)
+
+
+@pytest.mark.usefixtures("ten_maps")
+def test_of_a_place_that_is_too_large_evenly_spaced_maps_are_kept(views: Views) -> None:
+    kept, _ = maps_on_return(views, (range(19), 0), (range(30, 33), 0), (range(19), 0))
+    assert kept == [*range(0, 19, 2)]
+
+
+@pytest.mark.usefixtures("ten_maps")
+def test_a_place_whose_keyframes_are_gone_takes_no_memory(views: Views) -> None:
+    states = (range(9), 0), (range(20, 25), 0), (range(40, 43), 20), (range(20, 25), 20)
+    assert maps_on_return(views, *states)[0] == [*range(20, 25)]
+
+
+def test_a_joined_place_without_maps_gets_every_other_one_at_once(views: Views) -> None:
+    assert maps_on_return(views, (range(20, 24), 0), (range(24), 0))[1] == [*range(1, 16, 2)]
+
+
 def test_of_many_new_views_every_other_one_is_estimated_first(views: Views) -> None:
     estimator = Counter()
     growing = GrowingDepth(estimator)
