@@ -36,6 +36,8 @@ class _Integrated:
     T_world_camera: npt.NDArray[np.float64]
     some: Map
     """Some pixels of its depth map, which was perhaps estimated again since."""
+    farthest: float
+    """Depth up to which it was integrated."""
     known: npt.NDArray[np.uint8]
     """Which pixels [H, W] were integrated, 8 a byte."""
     blocks: Blocks
@@ -48,10 +50,11 @@ class _Integrated:
         change = change[np.isfinite(change)]
         return max(float(moved), float(np.median(change)) if change.any() else 0.0)
 
-    def lacks(self, depth: DepthMaps, row: int) -> bool:
-        """Return whether the depth of many more pixels is known now."""
+    def lacks(self, depth: DepthMaps, row: int, farthest: float) -> bool:
+        """Return whether many more pixels are known now, or are no longer too far."""
         known, before = (np.count_nonzero(np.isfinite(z)) for z in (_some(depth, row), self.some))
-        return bool(known - before > LEAST_NEW * self.some.size)
+        reached = np.count_nonzero((self.some > self.farthest) & (self.some <= farthest))
+        return bool(max(known - before, reached) > LEAST_NEW * self.some.size)
 
     def pixels(self, shape: tuple[int, ...]) -> npt.NDArray[np.bool_]:
         """Return which pixels were integrated, bool [H, W]."""
@@ -99,7 +102,7 @@ class Grid:
             return False
         for row, index in enumerate(views.index.tolist()):
             before = self._integrated.get(index)
-            if before is not None and not before.lacks(depth, row):
+            if before is not None and not before.lacks(depth, row, farthest):
                 continue
             if views.provisional and np.isnan(_some(depth, row)).all():
                 # Its map comes later, and a late place has many such views.
@@ -125,6 +128,7 @@ class Grid:
             self._integrated[index] = _Integrated(
                 views.T_world_camera[row].copy(),
                 _some(depth, row).copy(),
+                farthest,
                 np.packbits(known),
                 blocks,
             )

@@ -25,6 +25,8 @@ STRIDE, GROWING_STRIDE = 4, 16
 GROWING = 2.0
 """Factor on the size of the voxels while a place grows. Measured on 50 views at 640x360 in 23
 states: an F-score of .78 at 5 cm; with 1.6, .79 in two thirds more time."""
+RESIZED = 2.0
+"""Factor by which the scale of a growing place may change before its voxels follow."""
 MAX_DEPTH, GROWING_MAX_DEPTH = 4.0, 3.0
 """Maximum depth, as a multiple of the median depth. What is farther is off by more voxels, and few
 views have confirmed it yet; most of it comes closer later. Measured on a walk through four rooms:
@@ -72,7 +74,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Hashed blocks of voxels on the CPU."""
 
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -91,6 +93,8 @@ class Model(Stage[Config]):
         """Start without a surface."""
         super().open(context)
         self._grown: Grid | None = None
+        self._voxel = 1.0
+        """Size of the voxels that were wanted for it; it may have larger ones."""
 
     def process(self, views: Views, depth: DepthMaps) -> Points:
         """Return the surface that the views agree on.
@@ -119,11 +123,12 @@ class Model(Stage[Config]):
         fast = self.context.grows and advance(views.T_world_camera, known) > FAST
         coarser *= FAST_COARSER if fast else 1.0
         voxel = self.config.voxel or coarser * self.config.pixels * typical / focal
-        grid = self._grown if views.incremental else None
+        fits = 1 / RESIZED < voxel / self._voxel < RESIZED
+        grid = self._grown if views.incremental and fits else None
         if grid is None or not self._update(grid, views, depth, farthest):
             # A growing place sees surfaces from afar first; closer views are to correct them.
             reliable = median if views.incremental or fast else np.inf
-            grid = self._integrate(views, depth, voxel, farthest, reliable)
+            grid, self._voxel = self._integrate(views, depth, voxel, farthest, reliable), voxel
         self._grown = grid if views.growing else None
         count = len(views.images)
         unset = GROWING_MIN_VIEWS if views.incremental or fast else MIN_VIEWS

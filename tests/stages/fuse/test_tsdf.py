@@ -223,6 +223,31 @@ def test_depth_that_becomes_known_later_is_added(views: Views, depth: np.ndarray
     stage.close()
 
 
+@pytest.mark.parametrize("voxel", [None, 0.1])
+def test_a_place_that_widens_gets_the_surface_that_was_too_far(
+    views: Views, voxel: float | None
+) -> None:
+    """The camera passes a near wall, and then one that is four times as far, above a ledge."""
+    way = select_views(views, [0] * 50)
+    poses = np.tile(np.eye(4), (50, 1, 1))
+    poses[:, 0, 3] = np.cumsum(np.where(np.arange(50) < 15, 0.05, 0.4))
+    way = dataclasses.replace(
+        way, index=np.arange(50), T_world_camera=poses, growing=True, incremental=True
+    )
+    depth = np.ones(way.images.shape[:3], np.float32)
+    depth[15:, : -depth.shape[1] // 6] = 4
+
+    def last(*counts: int) -> Points:
+        stage = tsdf.Model(tsdf.Config(voxel=voxel))
+        stage.open(Context())
+        states = ((select_views(way, range(n)), DepthMaps(depth=depth[:n])) for n in counts)
+        return [stage.process(*state) for state in states][-1]
+
+    grown, at_once = last(10, 25, 50), last(50)
+    assert grown.voxel_size == pytest.approx(at_once.voxel_size, rel=0.3)
+    assert cloud_score(grown.xyz, at_once.xyz, at_once.voxel_size).f > 0.96
+
+
 def assert_like_a_complete_mesh(stage: tsdf.Model) -> None:
     """Only parts were extracted again, with the same result."""
     grid = stage._grown
