@@ -270,7 +270,8 @@ class Odometry(StructureFromMotion[C]):
         exact = self.config.growth < EXACT
         model = None if exact else self._to_archive(keyframes)
         archived = model is not None
-        if model is None and (model := self._shortened()) is None:
+        shortened = None if archived else self._shortened()
+        if model is None and (model := shortened) is None:
             model = self._models.here
             if model is None or not (keyframes.resting or self._grown(model)):
                 return None
@@ -300,6 +301,8 @@ class Odometry(StructureFromMotion[C]):
         due = count >= max(EXAMINED, 2 * self._examined)
         self._examined = count if due else min(count, self._examined)
         self._warn_of_camera(model, views, keyframes, self._models, pixels=due)
+        # No later state may replace one that takes views back.
+        archived |= shortened is not None
         return replace(views, growing=True, incremental=True, archived=archived)
 
     def _warn_of_doubts(

@@ -31,7 +31,10 @@ NEWEST, OLD = 16, 8
 MARGIN = 0.1
 """Share of an image's sides by which a Gaussian may lie outside and still reach into it."""
 FARTHEST = 3.0
-"""Depth up to which Gaussians are trained, as a multiple of the typical one."""
+"""Depth up to which any view can see, as a multiple of the typical one."""
+BACKGROUND, BEYOND = 0.99, 2.0
+"""Quantile of the depths of a view's sparse points that is its background, and the multiple of that
+up to which it can see."""
 
 
 class Paged(Mapping[str, Tensor]):
@@ -88,8 +91,12 @@ def within_sight(means: Array, views: Views, numbers: Array, reach: float) -> Ar
     height, width = views.images.shape[1:3]
     centered = np.array([[1 / width, 0, -0.5], [0, 1 / height, -0.5], [0, 0, 1]])
     seen = np.zeros(len(means), np.bool_)
-    for K, T in zip(views.intrinsics[numbers], views.T_world_camera[numbers], strict=True):
+    for number in numbers.tolist():
+        K, T = views.intrinsics[number], views.T_world_camera[number]
         P = (centered @ K @ invert(T)[:3]).astype(np.float32)
+        observed = views.points[views.observed_point[views.observed_view == number]]
+        background = np.quantile(observed @ P[2, :3] + P[2, 3], BACKGROUND) if len(observed) else 0
+        farthest = max(FARTHEST * reach, BEYOND * float(background))
         x, y, z = P[:, :3] @ means.T + P[:, 3:]
-        seen |= (np.maximum(np.abs(x), np.abs(y)) < (0.5 + MARGIN) * z) & (z < FARTHEST * reach)
+        seen |= (np.maximum(np.abs(x), np.abs(y)) < (0.5 + MARGIN) * z) & (z < farthest)
     return seen

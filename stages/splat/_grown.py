@@ -85,6 +85,16 @@ class Grown:
         """Return how many of the views it was trained on."""
         return int(np.isin(self.index, views.index).sum())
 
+    def left_behind(self, views: Views) -> int:
+        """Return how many of its frames may return with another place than that of the views.
+
+        They include the first part of a place whose join is undone.
+        """
+        kept = self.index[self.index >= views.dropped_before]
+        if not len(kept) or keeps_beginning(kept.tolist(), views.index.tolist()):
+            return 0
+        return len(np.setdiff1d(kept, views.index))
+
     def drawn_of(self, views: Views) -> npt.NDArray[np.int64]:
         """Return the number of training steps on each view so far, [K]."""
         return np.array([self.drawn.get(frame, 0) for frame in views.index.tolist()], np.int64)
@@ -106,14 +116,15 @@ class Grown:
         scale = 1.0
         if not views.growing or views.index[0] != self.index[0]:
             scale = align_sim3(before[:, :3, 3], after[:, :3, 3])[0]
-        parts = {name: tensor.cpu().numpy().copy() for name, tensor in self.gaussians.items()}
+        finite = np.isfinite(self.gaussians["means"].cpu().numpy()).all(axis=1)
+        parts = {name: tensor.cpu().numpy()[finite] for name, tensor in self.gaussians.items()}
         looked_at = before[:, :3, 3] + self.reach * before[:, :3, 2]
         _, owner = cKDTree(looked_at).query(parts["means"])
         moved = (before != after).any(axis=(1, 2)) | (scale != 1)
         for k in np.flatnonzero(moved):
             _move(parts, np.flatnonzero(owner == k), before[k], after[k], scale)
         whole = keeps_beginning(self.index.tolist(), views.index.tolist(), views.dropped_before)
-        if not whole or (views.growing and views.index[-1] < self.index[-1]):
+        if not whole or (views.growing and self.index[-1] not in views.index):
             # What only dropped views saw would take room; what only withdrawn ones saw is wrong.
             every = np.arange(len(views.index))
             seen = within_sight(parts["means"], views, every, scale * self.reach)

@@ -94,7 +94,7 @@ class SplatStage(Stage[O]):
             self._backend = None
         self._backend = self._backend or self._new_backend()
         self._change_place(views)
-        grown, self._grown, self._left = self._grown, None, None
+        grown, self._grown = self._grown, None
         return Session(self, self._backend, views, points, grown).run()
 
     def snapshot(self) -> dict[str, Any] | None:
@@ -120,8 +120,8 @@ class SplatStage(Stage[O]):
     def _change_place(self, views: Views) -> None:
         """Continue the Gaussians that share most views with these; keep those of another place."""
         known = [one for one in (self._grown, self._left) if one is not None]
-        others = [one for one in known if not one.common(views)]
-        self._left = max(others, key=lambda one: len(one.index), default=None)
+        others = [one for one in known if one.left_behind(views)]
+        self._left = max(others, key=lambda one: one.left_behind(views), default=None)
         self._grown = max(known, key=lambda one: one.common(views), default=None)
 
     def _train_on(self, views: Views, points: Points) -> Splats:

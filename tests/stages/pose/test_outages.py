@@ -169,15 +169,15 @@ def test_a_place_is_passed_on_without_a_shot_that_has_left_it(
     stage = odometry.Model(odometry.Config(growth=1))
     stage.open(Context())
 
-    def state(count: int) -> list[int]:
+    def state(count: int) -> tuple[list[int], bool]:
         views = stage.process(replace(select(shown, shown.index < count), growing=True))
         assert isinstance(views, Views)
-        return views.index.tolist()
+        return views.index.tolist(), views.archived
 
-    assert state(12) == [*range(12)]
+    assert state(12) == ([*range(12)], False)
     monkeypatch.setattr(confirmation, "FOUND_IN_JOIN", 1.1)
-    assert state(14) == [*range(9)]
-    assert state(15) == [*range(9, 15)]
+    assert state(14) == ([*range(9)], True), "no later state may replace it"
+    assert state(15) == ([*range(9, 15)], False)
 
 
 @pytest.mark.slow

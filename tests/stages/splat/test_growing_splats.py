@@ -23,7 +23,7 @@ from stages.splat._session import Session
 from stages.splat._train import RATES, SQUARES
 from stages.splat._training_views import TrainingViews
 from tests.stages.splat.test_training import room, train
-from tests.support import splatted
+from tests.support import results, splatted
 from tests.support.splat_scenes import cameras, pictures, psnr, scene
 
 PARTS = {"means": "means", "quats": "quats", "scales": "log_scales", "opacities": "opacity_logits"}
@@ -125,6 +125,46 @@ def test_splats_that_only_dropped_keyframes_saw_go_with_them() -> None:
     assert len(carried(both, short, after).means) == len(both.means)
     dropped = replace(after, dropped_before=int(after.index[0]))
     assert len(carried(both, short, dropped).means) == len(there.means)
+    # The state that withdrew them was skipped.
+    goes_on = select_views(before, [*range(BEGINNING), 0])
+    goes_on = replace(goes_on, index=np.append(goes_on.index[:-1], 10_000))
+    assert carried(both, before, goes_on).means[:, 1].max() < -20
+
+
+def test_a_distant_background_is_in_sight_if_the_view_has_points_there() -> None:
+    views = results.views(2)
+    ahead = views.T_world_camera[0, :3] @ np.array([[0, 0, z, 1] for z in (1, 4, 9)]).T
+    seen = _frozen.within_sight(np.float32(ahead.T), views, np.array([0]), reach=0.5)
+    assert seen.tolist() == [True, True, False], "the points are 3 away"
+
+
+def test_a_splat_that_is_not_finite_is_not_carried() -> None:
+    splats, views = scene(), seen_from(np.stack(list(cameras())), growing=True)
+    means = splats.means.copy()
+    means[0] = np.nan
+    assert len(carried(replace(splats, means=means), views, views).means) == len(means) - 1
+
+
+@pytest.mark.parametrize(
+    ("states", "continued"),
+    [
+        pytest.param([(0, 30, 0), (40, 50, 0), (60, 63, 40), (40, 64, 40)], (40, 50), id="gone"),
+        pytest.param([(0, 20, 0), (12, 21, 0), (12, 22, 0), (0, 12, 0)], (0, 20), id="undone"),
+    ],
+)
+def test_which_splats_are_kept_for_a_return(
+    states: list[tuple[int, int, int]], continued: tuple[int, int]
+) -> None:
+    """States are ranges of frames, with the first frame that is not dropped."""
+    stage = cpu.Model(cpu.Config())
+    stage.open(Context(grows=True))
+    for first, end, dropped_before in states:
+        views = results.views(end - first, index=np.arange(first, end), growing=True)
+        stage._change_place(replace(views, dropped_before=dropped_before))
+        chosen, stage._grown = stage._grown, grown_of(scene(count=10), views, reach=1)
+    stage.close()
+    assert chosen is not None
+    assert chosen.index.tolist() == [*range(*continued)]
 
 
 def test_another_place_begins_without_splats() -> None:
