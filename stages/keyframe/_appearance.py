@@ -28,6 +28,9 @@ FEATURES, FEATURE_PX, RATIO = 300, 320, 0.75
 CONFIRMED = 0.5
 """Share of the matches between a keyframe and its neighbor that confirms a view of it. Measured: at
 most .26 for 580 views of similar rooms; at least .74 for views of the same in four real clips."""
+NOISE, CHANCE = 3.0, 20
+"""RMS difference of the small images in gray levels, and number of matches, below which two views
+differ only by noise."""
 
 
 class Appearance:
@@ -37,11 +40,17 @@ class Appearance:
         self._frame = frame
         small = cv2.GaussianBlur(self._gray(SMALL).astype(np.float32), (0, 0), 1.0)
         small -= small.mean()
-        self._small = small / max(float(np.linalg.norm(small)), 1e-6)
+        self._norm = max(float(np.linalg.norm(small)), 1e-6)
+        self._small = small / self._norm
 
     def correlation(self, other: Appearance) -> float:
         """Return the normalized correlation of the small images, -1 to 1."""
         return float(np.vdot(self._small, other._small))
+
+    def differs_by_noise(self, other: Appearance) -> bool:
+        """Return whether both have the same coarse image and no common detail, as in the dark."""
+        difference = self._norm * self._small - other._norm * other._small
+        return bool(difference.std() < NOISE) and self.matches(other) < CHANCE
 
     def matches(self, other: Appearance) -> int:
         """Return the number of features with an unambiguous match in the other image."""

@@ -96,8 +96,10 @@ class Assembler:
             layers = [(frame.moving, *more) for frame, more in zip(kept, ignored, strict=True)]
             masks = self._masks("masks", layers, size)
             if lacking:
+                # A text with numbers would be another one for each state.
+                some = "some" if growing else f"{lacking} of {len(kept)}"
                 self._warn(
-                    f"{lacking} of {len(kept)} keyframes have no mask, since their clips "
+                    f"{some} keyframes have no mask, since their clips "
                     "could not be segmented: what moves in them is not left out"
                 )
         for frame in kept:

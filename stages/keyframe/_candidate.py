@@ -46,6 +46,8 @@ class CandidateFrame:
     """As in `Keyframes`, float32 [h, w, 2] px/s."""
     way: float = 0.0
     """Image motion since the start of the shot, in units of the longer side."""
+    untracked: bool = False
+    """Whether it became a keyframe since it could not be tracked from the one before."""
     own: bool = False
 
     def owned(self) -> CandidateFrame:
@@ -85,7 +87,7 @@ class CandidateFrame:
     def snapshot(self) -> dict[str, Any]:
         """Return the frame as plain data, without its tracks."""
         names = ("image", "pts_ns", "index", "sharpness", "shot", "way", "camera", "name")
-        state = {name: getattr(self, name) for name in (*names, "adjacent_s")}
+        state = {name: getattr(self, name) for name in (*names, "adjacent_s", "untracked")}
         given = ("intrinsics", "T_world_camera", "depth", "right", "moving", "invalid", "classes")
         for name in (*given, "adjacent", "velocity"):
             if getattr(self, name) is not None:

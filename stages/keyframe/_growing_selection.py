@@ -1,7 +1,8 @@
 """Keyframes that are passed on while the stream runs: what was passed on once stays.
 
 Where the camera has been before, a stream for hours adds nothing: once there are many keyframes,
-frames that look like an earlier one are left out.
+frames that look like an earlier one are left out. So is the noise of a camera in the dark, which
+cannot be tracked, and would replace all keyframes within a minute.
 """
 
 from __future__ import annotations
@@ -95,7 +96,7 @@ class GrowingSelection:
             now_ns: Time that the stream has reached; infinite if the camera was lost.
         """
         sparser = min(max(delay_s / SLOW_S, 1.0), MOST_SPARSE)
-        last, was_full = self._last, self.full
+        last, was_full, left_out = self._last, self.full, False
         for before, frame in pairwise([None, *frames]):
             steps = AT_ONCE if before is last else sparser
             if last is not None and (
@@ -107,9 +108,13 @@ class GrowingSelection:
                 )
             ):
                 continue
-            last = frame
-            view = Appearance(frame)
-            if len(self.frames) >= MANY * most and not self._adds_something(view):
+            since = (one for one in frames if last and last.index < one.index <= frame.index)
+            untracked = any(one.untracked for one in since)
+            last, view = frame, Appearance(frame)
+            if (untracked and view.differs_by_noise(self._views[-1])) or (
+                len(self.frames) >= MANY * most and not self._adds_something(view, untracked)
+            ):
+                left_out = True
                 continue
             if was_full:
                 self._drop_older()
@@ -122,9 +127,13 @@ class GrowingSelection:
         self._last = last
         if self.frames and now_ns - self.frames[-1].pts_ns >= RESTING * self._interval_ns:
             self._changed, self.resting = self._changed or not self.resting, True
-        if last is None or len(self.frames) < self._first:
+        if last is None:
             return frames
-        return [frame for frame in frames if frame.index >= last.index]
+        if len(self.frames) >= self._first or self.dropped:
+            return [frame for frame in frames if frame.index >= last.index]
+        # Frames that were left out must not accumulate.
+        gap = range(self.frames[-1].index + 1, last.index if left_out else 0)
+        return [frame for frame in frames if frame.index not in gap]
 
     def due(self) -> bool:
         """Return whether the keyframes are to be passed on now."""
@@ -171,13 +180,16 @@ class GrowingSelection:
         interval_ns = self._interval_ns * (SOONER if len(self.frames) < FEW else 1)
         return now_ns - last.pts_ns >= interval_ns and frame.way - last.way >= OVERDUE * self._step
 
-    def _adds_something(self, view: Appearance) -> bool:
-        """Return whether a view is new, or among the first familiar ones, which close a loop."""
+    def _adds_something(self, view: Appearance, untracked: bool) -> bool:
+        """Return whether a view is new, or among the first familiar ones, which close a loop.
+
+        They also find the camera again after a new view that is `untracked`, as of a covered lens.
+        """
         if is_familiar(view, self._views):
             self._new, self._closing = 0, self._closing - 1
             return self._closing >= 0
         self._new += 1
-        if self._new >= CLOSING:
+        if untracked or self._new >= CLOSING:
             self._closing = CLOSING
         return True
 

@@ -116,7 +116,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 10
+    version = 11
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -274,6 +274,7 @@ class Model(Stage[Config]):
         if self._seen <= self.config.min_keyframes:
             self._all.append(frame.owned())
         if not self._keyframes or self._keyframes[-1].shot != frame.shot:
+            frame.untracked = bool(self._keyframes)
             self._add_keyframe(frame)
             return
         moved, lost = self._moved(), self._lost()
@@ -286,6 +287,7 @@ class Model(Stage[Config]):
             moved, lost = self._moved(), self._lost()
             frame.way = self._keyframes[-1].way + (max(self.config.step, moved) if lost else moved)
         if lost and frame.index > self._keyframes[-1].index:
+            frame.untracked = True
             self._add_keyframe(frame)
 
     def _moved(self) -> float:

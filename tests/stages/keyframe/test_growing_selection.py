@@ -211,3 +211,32 @@ def test_the_first_familiar_frames_close_the_loop() -> None:
     assert len(selection.frames) == 30
     selection.take(walk(np.arange(0, 1, 0.1), first=100, shot=1), most=40)
     assert [frame.index for frame in selection.frames[30:]] == [100, 101, 102, 103]
+
+
+def test_a_known_way_gets_keyframes_again_after_the_lens_was_covered() -> None:
+    """Otherwise, the newest keyframe would stay one without a pose."""
+    selection, way = selected(), np.arange(0, 3, 0.1)
+    selection.take(walk(way), most=50)
+    (covered,) = walk(way[:1], first=100, shot=1)
+    covered.image, covered.untracked = 0 * covered.image, True
+    selection.take([covered, *walk(way, first=101, shot=2)], most=50)
+    assert [frame.index for frame in selection.frames[len(way) :]] == [*range(100, 105)]
+
+
+@pytest.mark.parametrize("kind", ["coarse", "fine"])
+def test_views_that_cannot_be_tracked_are_kept_unless_they_are_noise(kind: str) -> None:
+    """As photographs: of a smooth wall, or of gravel that is uniform from afar."""
+    frames = walk(np.arange(0, 2, 0.2))
+    gravel = np.random.default_rng(0).integers(100, 156, (180, 420, 1), np.uint8).repeat(3, axis=2)
+    for n, frame in enumerate(frames):
+        frame.untracked = True
+        if kind == "fine":
+            frame.image = np.ascontiguousarray(gravel[:, 10 * n : 10 * n + 320])
+    selection = selected()
+    selection.take(frames, most=100)
+    assert selection.frames == frames
+
+
+def test_with_few_keyframes_the_frames_of_a_long_way_are_released() -> None:
+    selection = GrowingSelection(step=STEP, spacing_s=0, first=24, drops=True)
+    assert len(selection.take(walk(np.arange(0, 8, 0.04)), most=16)) < 5

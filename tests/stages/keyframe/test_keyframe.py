@@ -9,6 +9,7 @@ from pipeline.contract import Context, Frames, Keyframes, Masks, Metric, Motion,
 from pipeline.errors import PartNotMade
 from stages.keyframe import every, parallax
 from stages.keyframe._tracks import PointTracks
+from tests.stages.segment.test_masks import masks as masks_of
 
 H, W = 90, 160
 
@@ -185,9 +186,15 @@ def test_padding_that_rests_says_nothing_of_the_camera() -> None:
 
 
 def test_a_growing_place_gets_every_frame_that_flow_cannot_follow() -> None:
-    kept = chosen(clips(0.0, 40, confidence=0.0), Context(grows=True))
+    blocks = np.random.default_rng(0).integers(0, 256, (40, H // 10, W // 10, 3), np.uint8)
+    images = blocks.repeat(10, axis=1).repeat(10, axis=2)
+    photographs = [
+        (replace(frames, images=images[frames.index]), motion)
+        for frames, motion in clips(0.0, 40, confidence=0.0)
+    ]
+    kept = chosen(photographs, Context(grows=True))
     assert kept.index.tolist() == list(range(40))
-    spaced = chosen(clips(0.0, 40, confidence=0.0), Context(grows=True), spacing_s=0.25)
+    spaced = chosen(photographs, Context(grows=True), spacing_s=0.25)
     assert set(np.diff(spaced.index)[8:].tolist()) == {3}
 
 
@@ -240,6 +247,30 @@ def test_a_camera_that_stands_still_is_reported_once(step_px: float, said: int) 
         stage.process(replace(frames, pts_ns=3 * frames.pts_ns), motion)
     texts = [event.text for event in events if isinstance(event, Warn)]
     assert [text.split(":")[0] for text in texts] == said * ["no parallax yet"]
+
+
+def test_the_noise_of_a_dark_camera_gives_no_keyframes() -> None:
+    """It cannot be tracked. The step is the same afterwards, also for a worker that took over."""
+    stage, random = parallax.Model(parallax.Config(max_keyframes=30)), np.random.default_rng(0)
+    stage.open(Context(grows=True))
+    for frames, motion in clips(0.0, 200, confidence=0):
+        noise = random.integers(10, 30, frames.images.shape, np.uint8)
+        stage.process(replace(frames, images=noise), motion)
+        state = stage.snapshot()
+        stage.open(Context(grows=True))
+        stage.restore(state)
+    assert state["fine"] == parallax.FINE * stage.config.step
+    assert len(stage.finish().index) <= 2
+
+
+def test_a_missing_mask_is_one_warning_while_the_place_grows() -> None:
+    events: list[object] = []
+    stage = parallax.Model(parallax.Config())
+    stage.open(Context(grows=True, report=events.append))
+    for number, (frames, motion) in enumerate(clips(2.0, 80)):
+        none = masks_of(frames, np.zeros(frames.images.shape[:3], np.bool_))
+        stage.process(frames, motion, none if number else None)
+    assert len({event.text for event in events if isinstance(event, Warn)}) == 1
 
 
 def test_too_many_keyframes_are_told_at_once_and_once() -> None:
