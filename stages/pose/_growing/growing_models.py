@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy, deepcopy
-from dataclasses import astuple, replace
+from dataclasses import astuple
 from functools import partial
 from itertools import product, takewhile
 from typing import Any, Self
@@ -267,20 +267,31 @@ class GrowingModels(PlaceMapper):
         self.twins = None if state["twins"] is None else tuple(state["twins"])
 
     def _restore(self, state: dict[str, Any], keyframes: Keyframes) -> None:
-        if not np.isin(state["index"], keyframes.index).all():
+        """Take over a snapshot, without the keyframes that were thinned out or dropped since."""
+        left = np.isin(state["index"], keyframes.index)
+        if not left.any():
             return
-        self.index, self._has_turned = state["index"], state["has_turned"]
-        self._recorded, self.pairs = unpack_matches(state)
+        now = np.where(left, np.cumsum(left) - 1, -1)
+        self.index, self._has_turned = state["index"][left], state["has_turned"]
+        self._recorded, self.pairs = renumbered(*unpack_matches(state), now.tolist(), left.sum())
         self._readouts.restore(state["readouts"])
         self._lenses.restore(state["lenses"])
-        *attempts, self._tried_join_at = state["tried"]
-        self._attempts = Attempts(*attempts)
+        *attempts, tried = state["tried"]
+        self._attempts, self._tried_join_at = (
+            Attempts(*attempts),
+            max([0, *now[: tried + 1].tolist()]),
+        )
         some = select(keyframes, np.isin(keyframes.index, self.index))
+        if not left.all():
+            self._readouts.forget(some)
         self._correct_features(some)
-        self._places = [
-            self._with_turns(PlaceModel(self._model(some, rows, poses), *others), some)
-            for rows, poses, *others in state["places"]
-        ]
+        places = (
+            self._of_poses(
+                some, now[rows], poses, lambda model, rest=rest: PlaceModel(model, *rest)
+            )
+            for rows, poses, *rest in state["places"]
+        )
+        self._places = list(filter(None, places))
 
     # ------------------------------------------------------------------------------------------
 
@@ -309,21 +320,6 @@ class GrowingModels(PlaceMapper):
             ]
         self._recorded += [Features.none()] * (len(number) - len(self._recorded))
         return new
-
-    def _moved(self, keyframes: Keyframes, place: PlaceModel, now: list[int]) -> PlaceModel | None:
-        """Return a place with the keyframes that are left of it; None if these are too few."""
-        rows = np.array([now[row] for row in place.rows])
-        left = rows >= 0
-        if left.sum() < 2:
-            return None
-        if place.adjustment is not None:
-            place.adjustment.apply(place.model)
-        if left.all():
-            return place.renumbered(rows)
-        model = self._model(keyframes, rows[left], place.T_camera_world[left])
-        refined_at = min(place.refined_at, int(left.sum()))
-        moved = replace(place, model=model, refined_at=refined_at, refined={}, adjustment=None)
-        return self._with_turns(moved, keyframes)
 
     def _register(self, keyframes: Keyframes, row: int) -> bool:
         """Add a keyframe to the model that it matches best; return whether there is one."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -27,6 +29,7 @@ from stages.pose._matching.features import Features
 from stages.pose._matching.front_end import FrontEnd, is_large
 from stages.pose._matching.pairs import Pair
 from stages.pose._matching.patch_alignment import RADIUS_PX
+from stages.pose._places.joining import LEAST_POINTS
 from stages.pose._places.loops import jumps, returns_to, revisits
 from stages.pose._places.pose_graph import close_loop
 from stages.pose._places.second_meetings import other_place, second_meeting
@@ -100,6 +103,43 @@ class PlaceMapper:
         if place.turned:
             restore_turns(place, self.pairs, partial(self._refine_observations, place, keyframes))
         return place
+
+    def _moved(self, keyframes: Keyframes, place: PlaceModel, now: list[int]) -> PlaceModel | None:
+        """Return a place with the keyframes that are left of it; see `_of_poses`."""
+        rows = np.array([now[row] for row in place.rows])
+        if place.adjustment is not None:
+            place.adjustment.apply(place.model)
+            self._lenses.update(place.model)
+        if (rows >= 0).all():
+            return place.renumbered(rows)
+
+        def with_model(model: pycolmap.Reconstruction) -> PlaceModel:
+            return replace(place, model=model, refined={}, adjustment=None)
+
+        return self._of_poses(keyframes, rows, place.T_camera_world, with_model)
+
+    def _of_poses(
+        self,
+        keyframes: Keyframes,
+        rows: Array,
+        T_camera_world: Array,
+        place_of: Callable[[pycolmap.Reconstruction], PlaceModel],
+    ) -> PlaceModel | None:
+        """Return a place from poses; None if too little is left to continue it.
+
+        Args:
+            keyframes: All keyframes.
+            rows: Keyframe of each pose, or -1 if it is gone, int64 [V].
+            T_camera_world: The poses, [V, 4, 4].
+            place_of: Returns the place with a new model.
+        """
+        left = rows >= 0
+        if left.sum() < 2:
+            return None
+        place = place_of(self._model(keyframes, rows[left], T_camera_world[left]))
+        place.refined_at = min(place.refined_at, int(left.sum()))
+        self._with_turns(place, keyframes)
+        return place if place.model.num_points3D() >= LEAST_POINTS else None
 
     def _model(self, keyframes: Keyframes, rows: Array, T_camera_world: Array) -> Any:
         """Return the model that the matches and these poses determine."""

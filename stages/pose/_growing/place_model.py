@@ -105,6 +105,7 @@ class PlaceModel:
             self.refined_at if self.adjustment is None else 0,
             *(self.converged_at, self.loop, self.bent, self.judged_at),
             *(self.centered_at, self.off_center_px, self.turned, self.remapped, self.assumed),
+            self.loss_scale_px,
         ]
 
     def move_to(self, T_world_camera: Array) -> None:

@@ -122,6 +122,26 @@ def test_a_snapshot_continues_the_model(keyframes: Keyframes) -> None:
     assert np.abs(poses(again) - poses(models)).max() < 0.01
 
 
+@pytest.mark.parametrize(
+    "rows", [[0, 2, 4, *range(6, 13)], range(6, 13)], ids=["thinned", "dropped"]
+)
+def test_a_snapshot_keeps_its_world_without_some_of_its_keyframes(
+    keyframes: Keyframes, rows: range | list[int]
+) -> None:
+    models, again = grown(some_of(keyframes, range(12))), grown()
+    models._places[0].loss_scale_px = 0.123
+    again.restore(models.snapshot())
+    again.add(some_of(keyframes, list(rows)[:-1]))
+    assert np.abs(poses(again) - poses(models)[list(rows)[:-1]]).max() < 0.01
+    assert again._places[0].loss_scale_px == 0.123
+    again.add(some_of(keyframes, rows))
+    assert len(poses(again)) == len(rows)
+
+
+def test_keyframes_without_common_points_do_not_stay_a_place(keyframes: Keyframes) -> None:
+    assert not grown(some_of(keyframes, range(16)), some_of(keyframes, [0, 15])).all
+
+
 def test_places_are_joined_when_the_camera_returns(film: Truth) -> None:
     shown = [*range(9), *range(17, VIEWS), *range(7)]
     both = keyframes_with(np.stack([film.images[i] for i in shown]))
