@@ -6,13 +6,15 @@ The parent starts `python -m pipeline.cli.part_process`, and both exchange lines
   what it needs, and answers `ready`.
 - The second line begins the part. The end of the input ends the camera, and the child finishes the
   run folder; so it does if the parent is killed.
-- The child says `closed` when it has released the camera, and `failed …` before it exits with an
-  error. It passes on the warnings of its stages as `warned …`, and their losses as `lost …`.
+- The child says `clip` for each clip of frames, `closed` when it has released the camera, and
+  `failed …` before it exits with an error. It passes on the warnings of its stages as `warned …`,
+  and their losses as `lost …`.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import signal
 import subprocess
@@ -58,6 +60,8 @@ class PartProcess:
         """Whether it can begin at once."""
         self.closed = False
         """Whether it has released the camera, and only finishes the run folder."""
+        self.clip_at = -math.inf
+        """When it last had a clip of frames (`time.monotonic`, s)."""
         self.failure = ""
         """Why it failed, one line."""
         self.disk_full = False
@@ -144,6 +148,8 @@ class PartProcess:
             word, _, text = line.strip().partition(" ")
             if word == "ready":
                 self.ready = True
+            elif word == "clip":
+                self.clip_at = time.monotonic()
             elif word == "closed":
                 self.closed = True
             elif word in ("warned", "lost"):
@@ -159,6 +165,11 @@ class _CameraListener(SilentListener):
     def __init__(self, tell: IO[str]) -> None:
         self._tell = tell
         self._warned: set[tuple[str, str]] = set()
+
+    def on_position(self, seconds: float, total_s: float | None) -> None:
+        """Report that frames arrive."""
+        del seconds, total_s
+        _say(self._tell, "clip")
 
     def on_warning(self, stage: str, text: str) -> None:
         """Pass a warning on, once."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import threading
 import time
 from collections import deque
@@ -53,6 +54,8 @@ MOST_UNFINISHED = 2
 RETRY_FIRST_S, RETRY_LONGEST_S = 1.0, 60.0
 WELL_S = 60.0
 """A part recorded for so long shows that the camera works."""
+RECENT_S = 3.0
+"""Age of a clip up to which it shows that the camera is there."""
 
 
 @dataclass(frozen=True)
@@ -114,8 +117,12 @@ class Recorder:
         self._bytes = 0
         self._retry_s = RETRY_FIRST_S
         self._retry_at = 0.0
+        self._refused_at = -math.inf
+        """When the next part failed to connect beside the current one."""
         self._waits_in_line = False
         """Whether the next part waits until the camera is free."""
+        self._newest = ""
+        """Name of the last part that has had a frame."""
         self._had_no_room: list[PartProcess] = []
         """The parts that were running when one was last deleted because the disk was full."""
         self._warned: set[str] = set()
@@ -170,6 +177,9 @@ class Recorder:
         """Return whether the next part should be started."""
         if self._current is None:
             return now >= self._retry_at
+        if self._current.clip_at < max(now - RECENT_S, self._refused_at + RECENT_S):
+            # During an outage, the current part is the first to reconnect.
+            return False
         split = self._schedule.split
         if split.seconds is not None:
             ahead_s = min(self._start_takes_s, split.seconds / 2)
@@ -215,7 +225,7 @@ class Recorder:
         self._start_takes_s = now - self._next_at
         self._first_at = self._first_at or now
         self._current, self._next, self._began_at, self._bytes = part, None, now, 0
-        self._waits_in_line = False
+        self._refused_at, self._waits_in_line, self._newest = -math.inf, False, part.folder.name
         if not self._recording.point_to(part.folder):
             self._warn_once(f"no link to the newest part can be made in {self._recording.path}")
         self._say(f"recording {part.folder}")
@@ -236,6 +246,7 @@ class Recorder:
         if code is None:
             return
         self._running.remove(part)
+        self._recording.end_part(part.folder)
         if part is self._next:
             self._next = None
         finished = code in (0, PartNotMade.exit_code) and part.started_ns is not None
@@ -265,11 +276,13 @@ class Recorder:
         elif code == UsageError.exit_code:
             raise UsageError(why)
         elif self._current is not None:
-            self._waits_in_line = True
-            self._warn_once(
-                f"the next part cannot connect beside this one ({why}), so it begins after its "
-                "end, and some seconds are missing between them"
-            )
+            # The first time, an outage may just have begun.
+            self._waits_in_line, self._refused_at = self._refused_at > -math.inf, time.monotonic()
+            if self._waits_in_line:
+                self._warn_once(
+                    f"the next part cannot connect beside this one ({why}), so it begins after its "
+                    "end, and some seconds are missing between them"
+                )
         elif self._first_at is None:
             raise (SourceError if code == SourceError.exit_code else Reel3dError)(why)
         elif not self.ending.is_set():
@@ -303,8 +316,9 @@ class Recorder:
             self._warn_once(f"the parts that are still written take more than --keep {keep.text}")
 
     def _live(self) -> set[str]:
-        """Return the names of the parts that are still written, and of the newest one."""
-        return {part.folder.name for part in (*self._running, *list(self._latest)[-1:])}
+        """Return the names of the parts that are written, of the newest, and the last try."""
+        parts = (*self._running, *list(self._latest)[-1:])
+        return {self._newest, *(part.folder.name for part in parts)}
 
     def _tell_pruned(self, path: Path, size: int, left: int, why: str) -> None:
         rest = f"; {left} files that no run had made are still there" if left else ""
@@ -338,15 +352,20 @@ def record_command(
     uris = [word for word in options.words if not is_override(word)]
     if len(uris) > 1 or options.runner != "local":
         raise UsageError("--split is for one camera and the local runner; start one watch for each")
+    if options.address is not None:
+        raise UsageError("--address is for the cluster runner, which --split does not use")
     # Each part starts its own decoder.
     end_unused()
-    arguments = {
-        **{"source": uris[0], "preset": options.preset, "overrides": overrides},
-        "config": None if options.config is None else str(options.config),
-    }
     # Invalid options are reported before the first part is started.
     launch = Launch(uris, preset=options.preset, config=options.config, overrides=overrides)
-    (source,) = launch.sources
+    (source,), (config,) = launch.sources, launch.configs
+    # It is the length of the whole recording, also if it comes from the file of an earlier run.
+    for_s = options.for_s or config.as_tree()["decode"].get("for_s")
+    arguments = {
+        **{"source": uris[0], "preset": options.preset},
+        "overrides": [*overrides, "decode.for_s=null"] if for_s else overrides,
+        "config": None if options.config is None else str(options.config),
+    }
     path = options.out or _folder_of(source.name, source.shown)
 
     def warn(text: str) -> None:
@@ -362,7 +381,7 @@ def record_command(
         recording,
         source.name,
         arguments,
-        PartSchedule(options.split, options.keep, options.for_s),
+        PartSchedule(options.split, options.keep, for_s),
         one_connection=not scheme(source.uri),
         say=say,
         warn=warn,

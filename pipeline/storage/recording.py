@@ -20,6 +20,7 @@ import fcntl
 import json
 import os
 import shutil
+import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -35,6 +36,7 @@ __all__ = ["LATEST", "Limit", "Pruned", "Recording", "disk_bytes"]
 NAME = "%Y-%m-%dT%H-%M-%SZ"
 LATEST = "latest"
 """Name of the link to the newest part."""
+MANIFEST = "manifest.json"
 LEAST_FREE_BYTES = 100_000_000
 """Free disk space below which parts are pruned, whatever the limit; more if parts need more."""
 
@@ -79,8 +81,8 @@ class Recording:
         self._camera = camera
         self._file = path / STATE / RECORDING
         self._parts: dict[str, list[str] | None] = {}
-        """Name of each part, in order, to the names of the files and folders in it; None until it
-        is finished."""
+        """Name of each part, in order, to the names of the files and folders in it when its process
+        ended; None if that was not seen."""
         self._sizes: dict[str, int] = {}
         if os.path.lexists(path):
             self._load()
@@ -140,6 +142,8 @@ class Recording:
     def close(self) -> None:
         """Release the folder for other processes, and remove it if it holds no part."""
         if not any((self.path / name).is_dir() for name in self._parts):
+            if (link := self.path / LATEST).is_symlink() and not link.exists():
+                link.unlink()
             remove(self.path / STATE)
         self._held.close()
 
@@ -152,6 +156,13 @@ class Recording:
         self._parts[part.name] = None
         self._save()
         return part
+
+    def end_part(self, part: Path) -> None:
+        """Record what the process of a part has left: nothing else in it is ever deleted."""
+        if part.name in self._parts and part.is_dir():
+            self._parts[part.name] = _entries(part)
+            self._sizes.pop(part.name, None)
+            self._save_if_possible()
 
     def point_to(self, part: Path) -> bool:
         """Record a part as the newest; return whether `latest` could be made a link to it too.
@@ -211,10 +222,14 @@ class Recording:
         assert keep.seconds is not None
         names = list(self._parts)
         following = names[names.index(name) + 1 :]
-        # A part ends when the next one begins.
+        # A part ends when the next one begins, unless there was a pause.
         ended = _began(following[0]) if following else None
-        now = datetime.datetime.now(datetime.UTC)
-        return ended is not None and (now - ended).total_seconds() > keep.seconds
+        if ended is None:
+            return False
+        ended_s = ended.timestamp()
+        with suppress(OSError):
+            ended_s = min(ended_s, (self.path / name / MANIFEST).stat().st_mtime)
+        return time.time() - ended_s > keep.seconds
 
     def _is_finished(self, name: str, live: Collection[str]) -> bool:
         """Return whether nothing writes a part any more; forget it if it was moved or deleted."""
@@ -226,7 +241,9 @@ class Recording:
             self._sizes.pop(name, None)
             return False
         if self._parts[name] is None:
-            self._parts[name] = sorted(entry.name for entry in path.iterdir())
+            # Its supervisor was killed. A manifest tells its files from those added since.
+            complete = RunFolder(path).manifest() is not None
+            self._parts[name] = [MANIFEST, STATE] if complete else _entries(path)
             self._sizes.pop(name, None)
             self._save_if_possible()
         return True
@@ -238,7 +255,7 @@ class Recording:
         manifest = RunFolder(path).manifest() or {}
         made |= {Path(artifact["path"]).parts[0] for artifact in manifest.get("artifacts", ())}
         # Without it the part is incomplete, in case this is interrupted.
-        for entry in ("manifest.json", *sorted(made - {"manifest.json", STATE}), STATE):
+        for entry in (MANIFEST, *sorted(made - {MANIFEST, STATE}), STATE):
             if entry in made:
                 remove(path / entry)
         left = len(list(path.iterdir())) if path.is_dir() else 0
@@ -259,6 +276,10 @@ def disk_bytes(path: Path) -> int:
                 # Replaced or deleted in the meantime.
                 continue
     return total
+
+
+def _entries(folder: Path) -> list[str]:
+    return sorted(entry.name for entry in folder.iterdir())
 
 
 def _began(name: str) -> datetime.datetime | None:

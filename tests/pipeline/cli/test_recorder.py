@@ -1,6 +1,7 @@
 """Parts of a camera run follow one another, whatever happens to one of them."""
 
 import json
+import math
 import os
 import signal
 import subprocess
@@ -44,6 +45,7 @@ class Part:
         self.problems = deque[tuple[str, bool]]()
         self.started_ns: int | None = None
         self.code: int | None = None
+        self.clip_at = math.inf
         (folder / ".reel3d").mkdir(parents=True)
         self.made.append(self)
 
@@ -162,8 +164,10 @@ def test_a_camera_that_refuses_a_second_connection_is_passed_on(stage) -> None:
     first.started_ns = 1
     yard.after(0)
     _, second = yard.after(3600)
-    second.fail(3, "cannot read it: it refuses this stream (4xx)")
-    *_, third = yard.after(0)
+    for _ in range(2):
+        assert Part.made[-1].begun
+        Part.made[-1].fail(3, "cannot read it: it refuses this stream (4xx)")
+        *_, third = yard.after(0)
     assert third is not second
     assert not third.begun
     third.ready = True
@@ -173,6 +177,43 @@ def test_a_camera_that_refuses_a_second_connection_is_passed_on(stage) -> None:
     yard.after(0)
     assert third.begun
     assert "cannot connect beside this one (cannot read it: it refuses" in yard.said[-1]
+
+
+@pytest.mark.parametrize("down_s", [3590, 3599])
+def test_a_part_goes_on_until_an_outage_is_over(stage, down_s: float) -> None:
+    """It reconnects within seconds; a new process is only tried every minute in the end."""
+    yard = stage()
+    (first,) = yard.after(0)
+    first.started_ns = 1
+    yard.after(0)
+    first.clip_at = yard.clock.now + down_s
+    for attempt in yard.after(3600)[1:]:
+        attempt.fail(3, "cannot read it: nothing listens there")
+    for _ in range(100):
+        assert len(yard.after(1)) == (1 if down_s < 3595 else 2)
+    first.clip_at = yard.clock.now
+    assert yard.after(0)[-1].begun
+    assert Part.made[-1] is not first
+    assert not first.ends
+    assert yard.said == [f"recording {first.folder}"]
+
+
+def test_the_newest_part_and_files_that_were_added_later_stay(stage) -> None:
+    yard = stage(keep=Limit("1MB", bytes=0))
+    (first,) = yard.after(0)
+    first.started_ns = 1
+    (first.folder / "events.jsonl").write_text("{}")
+    yard.after(100)
+    first.fail(-9, "it was ended by SIGKILL")
+    yard.after(0)
+    (first.folder / "notes.txt").touch()
+    yard.after(2)[-1].fail(3, "cannot read it: nothing listens there")
+    yard.after(20)
+    assert (first.folder / "events.jsonl").exists()
+    Part.made[-1].started_ns = 2
+    yard.after(0)
+    yard.after(20)
+    assert [path.name for path in first.folder.iterdir()] == ["notes.txt"]
 
 
 def test_a_crash_costs_one_part_and_many_are_not_made_in_a_row(stage) -> None:

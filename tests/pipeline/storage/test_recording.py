@@ -2,6 +2,8 @@
 
 import fcntl
 import json
+import os
+import time
 from pathlib import Path
 
 import pytest
@@ -30,7 +32,7 @@ def make(recording: Recording, size: int = 400_000) -> Path:
     (part / ".reel3d" / "lock").touch()
     (part / "images").mkdir()
     (part / "images" / "0.jpg").write_bytes(bytes(size))
-    (part / "manifest.json").write_text(json.dumps({"artifacts": []}))
+    (part / "manifest.json").write_text(json.dumps({"artifacts": [{"path": "images"}]}))
     return part
 
 
@@ -70,7 +72,8 @@ def test_what_no_run_made_is_kept(yard: Recording, tmp_path: Path) -> None:
     linked.symlink_to(tmp_path / "elsewhere")
     moved.rename(tmp_path / "moved")
     (inner / "link").symlink_to(treasure)
-    list(yard.prune(Limit("1TB", bytes=10**12), ()))
+    yard.end_part(inner)
+    # The end of this one was not seen.
     (noted / "notes.txt").write_text("keep me")
     pruned = list(yard.prune(Limit("1MB", bytes=0), ()))
     assert [(one.path, one.left) for one in pruned] == [(noted, 1), (inner, 0)]
@@ -94,6 +97,12 @@ def test_parts_are_kept_for_some_time(yard: Recording) -> None:
     # The second one lasted until the third one began, which is now.
     assert [p.path.name for p in yard.prune(Limit("1h", seconds=3600), ())] == days[:1]
     yard.close()
+
+
+def test_a_part_before_a_pause_is_as_old_as_its_end(yard: Recording) -> None:
+    old, _ = make(yard), make(yard)
+    os.utime(old / "manifest.json", (0, time.time() - 7200))
+    assert [p.path for p in yard.prune(Limit("1h", seconds=3600), ())] == [old]
 
 
 def test_a_nearly_full_disk_costs_the_oldest_parts(
@@ -136,6 +145,14 @@ def test_a_recording_goes_on_where_the_disk_is_full(
 def test_a_folder_without_parts_is_removed(tmp_path: Path) -> None:
     Recording(tmp_path / "yard", CAMERA).close()
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_folder_whose_parts_were_moved_away_can_be_used_again(tmp_path: Path) -> None:
+    first = Recording(tmp_path / "yard", CAMERA)
+    first.point_to(part := make(first))
+    part.rename(tmp_path / "archive")
+    first.close()
+    Recording(tmp_path / "yard", CAMERA).close()
 
 
 def test_the_link_leads_to_the_newest(yard: Recording) -> None:
