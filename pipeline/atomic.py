@@ -48,6 +48,13 @@ DISCONNECTED = (errno.EIO, errno.ENODEV, errno.ENXIO, errno.ENOTCONN, errno.ESTA
 def creating(path: Path) -> Generator[None]:
     """Turn any reason why the folder `path` cannot be created into a clear error."""
     try:
+        str(path).encode()
+    except UnicodeError:
+        # Several libraries take no such name, and OpenCV crashes.
+        raise OutputError(
+            f"the name {str(path)!a} is not UTF-8; choose another folder with --out"
+        ) from None
+    try:
         with disk_errors(path):
             yield
     except OSError as error:

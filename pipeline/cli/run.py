@@ -22,6 +22,7 @@ from pipeline.cli.live_view import live_views
 from pipeline.cli.standard_streams import print_line
 from pipeline.config import is_override
 from pipeline.contract import Source
+from pipeline.contract.wall_clock import is_live
 from pipeline.errors import DiskFull, Reel3dError, UsageError
 from pipeline.telemetry import EventFollower, ProgressListener, Receiver, RunListener
 
@@ -67,8 +68,8 @@ class _CommandDisplay(TerminalDisplay):
     def for_source(self, source: Source, folder: Path) -> AbstractContextManager[ProgressListener]:
         """Return the progress bar of the source."""
         bar = super().for_source(source, folder)
-        if source.name not in self._live:
-            # Only live sources can be stopped; a file's run is interrupted and resumed.
+        if source.name not in self._live or is_live(folder):
+            # Only a camera can be stopped, and none is opened for the folder of an earlier run.
             return bar
         return _within([*self._beside({source.name: folder}), GracefulEnd()], bar)
 

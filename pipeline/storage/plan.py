@@ -156,7 +156,8 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
     if runs and runs[-1] is planned_stages[0]:
         first = min((p for p in reversed(runs) if not done[p.name]), key=lambda p: p.link.part)
         changed = first.name in folder.entries and folder.entries[first.name].key != first.key
-        lack = "differs from its config.yaml" if changed else "is missing"
+        other = "differs from its config.yaml, or was made by another version of reel3d"
+        lack = other if changed else "is missing"
         why = f"its frames cannot be read again for {first.name}, which {lack}"
     elif any(_has_dropped(folder) or (entry and entry.artifacts) for entry in archives):
         why = "these options would remove the places that the camera has left"

@@ -9,6 +9,7 @@ import json
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -34,7 +35,8 @@ class EventFollower:
         """Prepare to follow.
 
         Args:
-            folders: Run folders by the name of their source; they need not exist yet.
+            folders: Run folders by the name of their source; they need not exist yet. Events that
+                they hold already are those of another run, and are not delivered.
             deliver: Receives every event as one line of JSON: the line of `events.jsonl`, and
                 `source`, the name of the source. Called from a single thread, which it may block.
         """
@@ -93,6 +95,8 @@ class _EventFile:
         self._fields = fields
         self._path = folder / FEED
         self._read_bytes = 0
+        with suppress(OSError):
+            self._read_bytes = self._path.stat().st_size
         self._latest = deque[int](maxlen=REMEMBERED)
         """Hashes of the last lines."""
 

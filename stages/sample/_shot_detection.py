@@ -32,6 +32,8 @@ __all__ = [
 Gray = npt.NDArray[np.uint8]
 
 THUMBNAIL_WIDTH_PX = 160
+LOWEST_PX = 32
+"""Smallest height of a thumbnail: at this width, OpenCV's DIS crashes with lower ones."""
 """Width at which motion and cuts are measured: DIS takes 0.15 ms per pair."""
 
 # Measured on 22 real clips (previews 160 px wide, gray levels): at true cuts the change is 43-72
@@ -107,7 +109,7 @@ def preview_frames(frames: Iterable[DecodedFrame]) -> Iterator[Preview]:
     """Yield the previews of every frame without converting it."""
     for frame in frames:
         luma = frame.luma(SHARPNESS_WIDTH_PX)
-        h = max(16, round(luma.shape[0] * THUMBNAIL_WIDTH_PX / SHARPNESS_WIDTH_PX))
+        h = max(LOWEST_PX, round(luma.shape[0] * THUMBNAIL_WIDTH_PX / SHARPNESS_WIDTH_PX))
         thumbnail = cv2.resize(luma, (THUMBNAIL_WIDTH_PX, h), interpolation=cv2.INTER_AREA)
         yield Preview(frame, luma, thumbnail)
 

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from pipeline.atomic import replacing
 from pipeline.contract import Options, Splats, Viewer
+from pipeline.contract.recording import newest_part
 from pipeline.errors import UsageError, did_you_mean
 from stages._rendering.camera_path import (
     fit_intrinsics,
@@ -79,7 +80,7 @@ class Model(Viewer[Config]):
             raise UsageError(f"{out} cannot be written: its folder is a file")
         if self.config.at is not None and suffix == ".mp4":
             raise UsageError("--at renders a single image: name it .png")
-        scene, keyframes = self._read(source)
+        scene, keyframes = self._read(newest_part(source))
         size = self._size(keyframes)
         K, T = self._cameras(scene, keyframes, size, still=suffix == ".png")
         if self._all_around:

@@ -74,6 +74,8 @@ class LiveFeed(ABC, Generic[T]):
         self.segments = self.reconnects = self.received = self.damaged = self.lost_packets = 0
         self.skipped = 0
         """Number of received frames that were dropped before the queue."""
+        self.limited = 0
+        """Number of those that came faster than `max_fps` allows."""
         self.undecoded = 0
         """Number of frames that were dropped before decoding; they have no index."""
         self.seconds = 0.0
@@ -118,6 +120,11 @@ class LiveFeed(ABC, Generic[T]):
             segments=self.segments,
             reconnects=self.reconnects,
         )
+
+    @property
+    def overrun(self) -> int:
+        """Number of frames that were dropped for lack of time, before or in the queue."""
+        return self.skipped - self.limited + self.undecoded + self.queue.dropped
 
     def start(self) -> None:
         """Start the thread."""

@@ -185,7 +185,7 @@ class LiveReader(ABC, Generic[T]):
         """Close the source."""
         self._feed.close()
         self._drop_waiting()
-        dropped, received = self._feed.queue.dropped - self._left, self._feed.received
+        dropped, received = self._feed.overrun - self._left, self._feed.passed().received
         self._report()
         if dropped > WARN_DROPPED_SHARE * received:
             why = (

@@ -106,7 +106,8 @@ class NetworkCamera:
         reach_s = min(REACH_AGAIN_S, options.connect_s) if again else options.connect_s
         socket.create_connection((address.hostname or "", port), reach_s).close()
         return av.open(
-            self._uri,
+            # FFmpeg only knows schemes in lower case.
+            f"{scheme(self._uri)}://{self._uri.partition('://')[2]}",
             format="rtsp",
             timeout=(options.connect_s, INTERRUPTED * options.read_s),
             options={

@@ -163,7 +163,7 @@ class FilePlayer(LiveFeed[Played]):
         self.received += 1
         self._forward_events()
         if self._too_fast(due_ns):
-            self.skipped += 1
+            self.skipped, self.limited = self.skipped + 1, self.limited + 1
             return
         self.seconds = due_ns / 1e9
         self.segments, self.closed = segment + 1, segment - 1

@@ -149,7 +149,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             self._check_delay(connection, (self._clock.time_ns(arrived_ns) - pts_ns) / 1e9)
             index, self.received = self.received, self.received + 1
             if self._too_fast(pts_ns):
-                self.skipped += 1
+                self.skipped, self.limited = self.skipped + 1, self.limited + 1
                 return
             self.seconds = pts_ns / 1e9
             self._last_at = time.monotonic()

@@ -156,7 +156,8 @@ def _shows(frames: list[av.VideoFrame], gap_pts: int, key_pts: int | None) -> bo
 
 def _look(frame: av.VideoFrame) -> _Look:
     gray = frame.reformat(format="gray", threads=1).to_ndarray()
-    small = (WIDTH_PX, max(16, round(WIDTH_PX * frame.height / frame.width)))
+    # At this width, OpenCV's DIS crashes with lower images.
+    small = (WIDTH_PX, max(32, round(WIDTH_PX * frame.height / frame.width)))
     part = gray[::4].astype(np.int16)
     across = np.abs(np.diff(part, axis=1))
     edges, within = across[:, 7::8].mean(), across[:, 3::8].mean()

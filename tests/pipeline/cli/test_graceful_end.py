@@ -1,14 +1,20 @@
 """Which signals stop a camera, and which abort its run."""
 
+import json
 import signal
 import subprocess
 import sys
 import threading
 import time
+from pathlib import Path
 
 import pytest
+from rich.console import Console
 
+from pipeline.api import Launch
 from pipeline.cli.graceful_end import REPEATED_S, GracefulEnd
+from pipeline.cli.run import _CommandDisplay
+from pipeline.contract.wall_clock import FACTS
 
 
 def aborts(*numbers: int, pause_s: float) -> bool:
@@ -32,6 +38,19 @@ def hangup(request: pytest.FixtureRequest):
     before = signal.signal(signal.SIGHUP, request.param)
     yield
     signal.signal(signal.SIGHUP, before)
+
+
+@pytest.mark.parametrize("resumed", [False, True])
+def test_the_run_of_a_camera_that_is_resumed_is_interrupted_like_that_of_a_file(
+    tmp_path: Path, resumed: bool
+) -> None:
+    if resumed:
+        (tmp_path / FACTS).parent.mkdir()
+        (tmp_path / FACTS).write_text(json.dumps({"probe": {"kind": "camera"}}))
+    launch, before = Launch(["rtsp://gate/live"]), signal.getsignal(signal.SIGTERM)
+    display = _CommandDisplay(Console(), launch, quiet=True, view=False, receivers=())
+    with display.for_source(launch.sources[0], tmp_path):
+        assert (signal.getsignal(signal.SIGTERM) == before) == resumed
 
 
 def test_a_signal_that_is_repeated_at_once_counts_as_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,7 @@ import pytest
 from scipy.spatial.transform import Rotation
 
 from pipeline.cli.main import main
+from pipeline.contract.recording import NEWEST
 from stages._rendering.colormaps import depth_colors, inverse_depth_range
 from stages._rendering.run_cameras import RunCameras, rigid
 from tests.support import results
@@ -360,6 +361,13 @@ def test_a_folder_is_no_picture(run_folder, tmp_path, capsys):
     assert main(["render", str(run_folder), "--at", "0", str(tmp_path / "a.png")]) == 2
     why = f"{tmp_path / 'a.png'} is a folder; name a file"
     assert capsys.readouterr().err.strip() == f"reel3d: {why}"
+
+
+def test_a_recording_in_parts_shows_its_newest(run_folder, tmp_path):
+    part = copy_of(run_folder, tmp_path)
+    (part.parent / NEWEST).parent.mkdir()
+    (part.parent / NEWEST).write_text(part.name)
+    assert main(["render", str(part.parent), str(tmp_path / "a.png")]) == 0
 
 
 def test_a_run_without_splats_or_cameras(run_folder, tmp_path, capsys):

@@ -319,7 +319,8 @@ def test_the_second_signal_aborts_and_the_folder_stays_readable(
 
 @pytest.mark.slow
 def test_a_run_in_parts_prints_the_problems_of_its_stages(film: Path, tmp_path: Path) -> None:
-    words = ("--split", "1h", "--for", "6", "--out", "yard", "report.model=none")
+    """`decode.for_s` is the length of the whole recording."""
+    words = ("--split", "1h", "--out", "yard", "report.model=none", "decode.for_s=6")
     with (
         Loopback(film, loop=True, drop_after=40) as server,
         command(tmp_path, "watch", server.url(), *words, *UNDERSTAND) as process,
@@ -414,6 +415,8 @@ def part_of(parent: int) -> int:
             2,
             "cannot write /dev/null/x: Not a directory; choose another folder with --out",
         ),
+        (["rtsp://a/x", "--out", "bad\udcff"], 2, "is not UTF-8; choose another folder"),
+        (["rtsp://a/x", "--split", "1h", "--address", "auto"], 2, "--address is for the cluster"),
         (["rtsp://a/x", "--split", "1h", "depth.nearby=3"], 2, "depth has no option 'nearby'"),
         (["rtsp://127.0.0.1:1/x", "--split", "1h"], 3, "cannot read rtsp://127.0.0.1:1/x: nothing"),
         (["rtsp://a/x", "decode.fps=3"], 2, "decode has no option 'fps'"),

@@ -37,9 +37,10 @@ def test_each_event_comes_once_and_soon(tmp_path: Path) -> None:
 
 
 def test_a_line_counts_once_it_is_complete(tmp_path: Path) -> None:
-    write(tmp_path, "pan")
+    write(tmp_path, "of an earlier run")
     got: list[str] = []
     with EventFollower({"a": tmp_path}, got.append):
+        write(tmp_path, "pan")
         # The last one is that of a writer that dies; the next writer repeats it.
         for part in (b'{"label": "zo', b'om"}\n', b'{"label": "ti'):
             with (tmp_path / FEED).open("ab") as file:
@@ -62,12 +63,12 @@ def test_delivered_events_take_no_memory(tmp_path: Path) -> None:
 
 
 def test_a_receiver_that_blocks_does_not_hold_up_an_aborted_run(tmp_path: Path) -> None:
-    write(tmp_path, "pan")
     release = threading.Event()
     began = time.monotonic()
 
     def aborted() -> None:
         with EventFollower({"a": tmp_path}, lambda _: release.wait() and None):
+            write(tmp_path, "pan")
             time.sleep(0.2)
             raise KeyboardInterrupt
 

@@ -505,6 +505,8 @@ def test_decoding_that_is_too_slow_skips_to_what_is_new(
     assert said["dropped_frames"] == said["received_frames"] - len(late) > 30
     assert said["damaged_frames"] == 0
     assert "decoding takes longer than the pictures last" in reported.warnings[0]
+    counts = f"{said['dropped_frames']:.0f} of {said['received_frames']:.0f} frames were dropped"
+    assert counts in reported.warnings[-1]
 
 
 class Feed:

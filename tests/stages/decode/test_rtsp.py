@@ -211,6 +211,11 @@ def test_a_duplicate_is_found_anywhere_but_a_pattern_is_none(size: int) -> None:
             assert Duplicates().found_in(repeated) == (False, copies == 2), at
 
 
+def test_the_scheme_may_be_in_upper_case(films: dict[str, Path]) -> None:
+    with Loopback(films["h264"]) as server:
+        assert intact(server.url().replace("rtsp", "RTSP"), films["h264"], 0, Reported())
+
+
 def test_options_that_do_not_fit() -> None:
     with pytest.raises(SourceError, match="UDP is not encrypted"):
         connect("rtsps://127.0.0.1:1/live", transport="udp")

@@ -304,6 +304,7 @@ def test_a_model_without_points_has_no_loss() -> None:
 def test_what_colmap_logs_is_not_the_reason_for_a_crash(tmp_path: Path) -> None:
     """The adjustment in the background cannot be silenced."""
     said = "Illegal instruction\nI20260101 02:15:36.252801 1399 timer.cc:90] Elapsed time: 0.024\n"
+    said += "Fatal Python error: Aborted\n\nExtension modules: numpy (total: 1)\n"
     (tmp_path / "log").write_text(said, encoding="utf-8")
     with (tmp_path / "log").open() as log:
         worker = SimpleNamespace(log=log.fileno())

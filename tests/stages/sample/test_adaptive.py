@@ -10,7 +10,7 @@ from pipeline.contract import Frames
 from stages.sample._clips import sharpness_of
 from tests.conftest import DATA
 from tests.stages.sample.test_listed import Fake, FakeReader, taken
-from tests.support.media import read, sample
+from tests.support.media import read, sample, write_video
 
 WIDTH, HEIGHT = 640, 360
 
@@ -250,3 +250,10 @@ def test_a_few_photographs_are_all_kept(tmp_path: Path) -> None:
     for i in range(20, 30):
         cv2.imwrite(str(tmp_path / f"{i}.png"), view[:HEIGHT, i : i + WIDTH])
     assert len(taken(sample(read(tmp_path, "images"), "adaptive"))) < 15
+
+
+def test_a_very_wide_video(tmp_path: Path) -> None:
+    """Its thumbnails would be too low for OpenCV's flow, which then crashes."""
+    plane = np.repeat(scene(0)[:96, :, None], 3, axis=2)
+    path = write_video(tmp_path / "wide.mp4", (plane[:, 8 * n : 8 * n + WIDTH] for n in range(20)))
+    assert sample(read(path), "adaptive")
