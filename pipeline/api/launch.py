@@ -20,7 +20,7 @@ from pipeline.errors import Reel3dError, SourceError, UsageError
 from pipeline.lifecycle import RunResult
 from pipeline.lifecycle import run as run_here
 from pipeline.machine import memory
-from pipeline.sources import check_scheme, mask, plain_path
+from pipeline.sources import check_scheme, is_camera, mask, plain_path
 from pipeline.storage import STATE, clean_name, free_folder
 from pipeline.telemetry import ProgressListener
 
@@ -159,7 +159,9 @@ class Launch:
             resume=self._resume,
         )
         together.end_cameras = self.end_cameras
-        folders = [self._folder(source) for source in self.sources]
+        folders: list[Path] = []
+        for source in self.sources:
+            folders.append(self._folder(source, taken=folders))
         wanted = list(zip(self.sources, self.configs, folders, strict=True))
         by_name = {source.name: folder for source, _, folder in wanted}
         with display.for_all(by_name) as board:
@@ -167,10 +169,10 @@ class Launch:
         for outcome in outcomes:
             yield outcome if isinstance(outcome, Reel3dError) else _finished(outcome)
 
-    def _folder(self, source: Source) -> Path:
+    def _folder(self, source: Source, taken: Sequence[Path] = ()) -> Path:
         if self._out is not None:
             return self._out if len(self.sources) == 1 else self._out / source.name
-        return RUNS / source.name if self._resume else free_folder(RUNS, source.name)
+        return RUNS / source.name if self._resume else free_folder(RUNS, source.name, taken)
 
 
 def run(
@@ -302,7 +304,10 @@ def make_source(uri: str, taken: Sequence[str] = ()) -> Source:
     if "://" in uri:
         host, _, path = re.split("[?#]", shown.partition("://")[2])[0].partition("/")
         host = re.sub(r":\d+$", "", host.rpartition("@")[2]).lower()
-        stem = clean_name(f"{host}/{path}")
+        # The cameras of one recorder may differ only in the query.
+        query = shown.partition("?")[2].split("&") if is_camera(uri) else []
+        public = (pair for pair in query if pair and "***" not in pair)
+        stem = clean_name("/".join([host, path, *public]))
     else:
         # A folder keeps its whole name, dots included.
         path = Path(uri)

@@ -45,6 +45,11 @@ SECRET_KEY = re.compile(
 """Query parameters that contain a login or a signature: those of S3, Google, Azure and CloudFront
 links, and common names used by cameras and servers."""
 
+IN_PATH = re.compile(
+    r"(?<=[/&;_])(passw(?:or)?d|pwd|pass|token)=(?:(?!_[a-z]+=)[^&;/?#\s'\"<>])+", re.IGNORECASE
+)
+"""A secret in the path of a camera, as in `/user=admin_password=secret_channel=1`."""
+
 USER = re.compile(r"(?<=://)[^\s/?#'\"<>]*@")
 ODD_USER = re.compile(r"(?<=://)[^\s/?#@:'\"<>\]]*:(?!\d{0,5}(?:[\s/?#'\"<>,;.)]|$))[^\s'\"<>]*@")
 """A password that contains a slash, at which other parsers end the host: the text after the colon
@@ -63,9 +68,10 @@ def is_camera(uri: str) -> bool:
 
 
 def mask(uri: str) -> str:
-    """Return the URL with its login and the secret values of its query as `***`."""
+    """Return the URL with its login and the secret values of its path and query as `***`."""
     if not scheme(uri):
         return uri
+    uri = ODD_USER.sub("***@", uri)
     try:
         parts = urlsplit(uri)
     except ValueError:
@@ -75,7 +81,8 @@ def mask(uri: str) -> str:
     netloc = parts.netloc
     if "@" in netloc:
         netloc = f"***@{netloc.rpartition('@')[2]}"
-    return urlunsplit(parts._replace(netloc=netloc, query=_masked_query(parts.query)))
+    path = IN_PATH.sub(r"\1=***", parts.path) if is_camera(uri) else parts.path
+    return urlunsplit(parts._replace(netloc=netloc, path=path, query=_masked_query(parts.query)))
 
 
 def secret_in(uri: str) -> str | None:
@@ -86,8 +93,10 @@ def secret_in(uri: str) -> str | None:
         parts = urlsplit(uri)
     except ValueError:
         return "a login" if "@" in uri else None
-    if "@" in parts.netloc:
+    if "@" in parts.netloc or ODD_USER.search(uri):
         return "a login"
+    if is_camera(uri) and (found := IN_PATH.search(parts.path)):
+        return f"'{found[1]}'"
     for pair in re.split("[&;]", parts.query):
         name, given, _ = pair.partition("=")
         if given and SECRET_KEY.fullmatch(unquote(name)):
@@ -99,7 +108,7 @@ def masked(text: str) -> str:
     """Return a text without the logins and secrets of the URLs in it."""
     if "://" not in text:
         return text
-    text = USER.sub("***@", ODD_USER.sub("***@", text))
+    text = IN_PATH.sub(r"\1=***", USER.sub("***@", ODD_USER.sub("***@", text)))
     return re.sub(r"(?<=[?&;])([\w.~%-]+)=([^&;#\s'\"<>]+)", _masked_pair, text)
 
 

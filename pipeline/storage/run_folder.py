@@ -25,7 +25,7 @@ import re
 import shutil
 import threading
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any
@@ -77,10 +77,10 @@ def clean_name(name: str) -> str:
     return cleaned or "source"
 
 
-def free_folder(parent: Path, name: str) -> Path:
-    """Return `parent/name`, or `parent/name-2` and so on if that exists."""
+def free_folder(parent: Path, name: str, taken: Collection[Path] = ()) -> Path:
+    """Return `parent/name`, or `parent/name-2` and so on if that exists or is `taken`."""
     folder, number = parent / name, 2
-    while os.path.lexists(folder):
+    while os.path.lexists(folder) or folder in taken:
         folder, number = parent / f"{name}-{number}", number + 1
     return folder
 

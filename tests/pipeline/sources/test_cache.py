@@ -16,7 +16,7 @@ import fsspec
 import numpy as np
 import pytest
 
-from pipeline.api import make_source
+from pipeline.api import Launch, make_source
 from pipeline.cli.main import main
 from pipeline.contract import Context
 from pipeline.errors import OutputError, SourceError, UsageError
@@ -345,6 +345,10 @@ def test_paths_and_cameras_are_left_alone() -> None:
         ("rtsp://h/x?user=me&password=pw", "rtsp://h/x?user=me&password=***", "'password'"),
         ("https://h/x?a=1&X-Amz-Signature=f0", "https://h/x?a=1&X-Amz-Signature=***",
          "'X-Amz-Signature'"),
+        ("rtsp://h/user=me&password=pw&id=1", "rtsp://h/user=me&password=***&id=1", "'password'"),
+        ("rtsp://h/u=me_pass=a_pw_id=1.sdp", "rtsp://h/u=me_pass=***_id=1.sdp", "'pass'"),
+        ("rtsp://admin:a/pw#1@cam:554/live", "rtsp://***@cam:554/live", "a login"),
+        ("s3://bucket/pass=2/a.mp4", "s3://bucket/pass=2/a.mp4", None),
         ("https://h/x?id=7#t=3", "https://h/x?id=7#t=3", None),
         ("http://u:p@[bad/x", "http://***@[bad/x", "a login"),
         ("s3://bucket/a@b.mp4", "s3://bucket/a@b.mp4", None),
@@ -356,6 +360,16 @@ def test_secrets_in_addresses(uri: str, shown: str, secret: str | None) -> None:
     assert secret_in(uri) == secret
     said = scrub(f"cannot open {uri!r}: timed out")
     assert not any(word in said for word in ("pw", "f0", "tok"))
+
+
+def test_the_cameras_of_one_recorder_have_names_and_folders_of_their_own(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert make_source("rtsp://nvr/cam?channel=2&token=pw").name == "nvr_cam_channel_2"
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "runs" / "nvr_a").mkdir(parents=True)
+    first, second = (launch := Launch(["rtsp://nvr:1/a", "rtsp://nvr:2/a"])).sources
+    assert launch._folder(second, [launch._folder(first)]) != launch._folder(first)
 
 
 def test_file_addresses_are_paths() -> None:
