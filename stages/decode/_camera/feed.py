@@ -6,6 +6,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -42,6 +43,8 @@ class Passed:
     lost_packets: int = 0
     segments: int = 0
     reconnects: int = 0
+    shape: Sequence[str] | None = None
+    """`Converter.shape` of a camera's first picture, as text."""
 
     @property
     def ago_s(self) -> float:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
+from fractions import Fraction
 from typing import Any
 
 from pipeline.contract import Source, Stage
@@ -39,6 +41,7 @@ class CameraReader(LiveReader[Received]):
             SourceError: No frame arrives, or the stream is not allowed.
         """
         self._options = options
+        self._shape = None if passed is None else passed.shape
         self._supervisor = ConnectionSupervisor(
             source, options, stopped, threads=stage.context.threads
         )
@@ -48,7 +51,10 @@ class CameraReader(LiveReader[Received]):
         stream, options, warn = self._supervisor.stream, self._options, self._stage.warn
         assert stream is not None
         stated = ContainerFormat(codec=stream.codec)
-        self._converter = Converter(self.source, first.picture, stated, options, warn)
+        before = self._shape
+        shape = None if before is None else (Fraction(before[0]), Fraction(before[1]))
+        self._converter = Converter(self.source, first.picture, stated, options, warn, shape)
+        self._shape = [str(side) for side in self._converter.shape]
         self.baseline_m = self._converter.coded.baseline_m
         self.probe = self._converter.probe(
             kind="camera",
@@ -66,6 +72,10 @@ class CameraReader(LiveReader[Received]):
                 f"it gives {stream.fps:.3g} pictures a second, not decode.usb_fps = "
                 f"{options.usb_fps:g}"
             )
+
+    def passed(self) -> Passed:
+        """Return what has passed so far; later readers must deliver images of the same size."""
+        return replace(super().passed(), shape=self._shape)
 
     def _frame(self, item: Received) -> DecodedVideoFrame:
         picture = item.picture

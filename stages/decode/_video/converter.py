@@ -40,6 +40,7 @@ class Converter:
         container: ContainerFormat,
         options: PackedOptions,
         warn: Callable[[str], None],
+        shape: tuple[Fraction, Fraction] | None = None,
     ) -> None:
         """Determine the image size from the first decoded picture.
 
@@ -49,6 +50,7 @@ class Converter:
             container: Format that the container states.
             options: Size and shape of the images, and layout of stereo pairs.
             warn: Callback that reports each kind of change to the pictures once.
+            shape: `shape` of an earlier converter of the stream, whose image size is kept.
 
         Raises:
             SourceError: The video is spherical, or cannot be split as `stereo` requires.
@@ -66,9 +68,11 @@ class Converter:
         self.packing, self._aspect = self._layout(self.coded)
         """Stereo packing of the first picture, and the pixel aspect ratio of its main view."""
         _, _, width, height = _views(self.coded, self.packing)[0]
-        self._shape = self.coded.orientation.turned(*squared(width, height, self._aspect))
-        self._canvas = Canvas([self._shape], options.max_side)
-        self._conversion(self.coded, 0)
+        self.shape = shape or self.coded.orientation.turned(*squared(width, height, self._aspect))
+        """Width and height of the first picture, upright and with square pixels."""
+        self._canvas = Canvas([self.shape], options.max_side)
+        if shape is None:
+            self._conversion(self.coded, 0)
 
     def probe(self, *, kind: str, **stated: Any) -> Probe:
         """Return the properties of the source; `stated` holds those of the container."""
@@ -202,7 +206,7 @@ class Converter:
 
     def _report_change(self, shape: tuple[Any, Any], pts_ns: int, *, padded: bool) -> None:
         """Report the first change of size or aspect ratio."""
-        before, after = ("x".join(str(round(side)) for side in s) for s in (self._shape, shape))
+        before, after = ("x".join(str(round(side)) for side in s) for s in (self.shape, shape))
         if before != after:
             self._note(
                 f"its pictures change from {before} to {after} at {pts_ns / 1e9:.2f} s; all are "

@@ -77,3 +77,14 @@ def test_a_camera_that_answers_slowly_is_continued_too(film: Path) -> None:
     with Loopback(film, loop=True, answer_after=1.2) as server:
         before, after, _ = continued(server.url(), 0, read_s=0.6, connect_s=5, for_s=9)
     assert after[0].index > before[-1].index
+
+
+@pytest.mark.slow
+def test_a_camera_keeps_the_size_of_its_images(film: Path, tmp_path: Path) -> None:
+    """It sends larger ones to the second reader."""
+    images = (numbered(n).repeat(2, axis=0).repeat(2, axis=1) for n in range(90))
+    larger = write_video(tmp_path / "larger.mp4", images, options={"g": "10"})
+    with Loopback(film, larger, loop=True) as server:
+        before, after, reported = continued(server.url(), 0.0, for_s=4)
+    assert after[0].rgb().shape == before[0].rgb().shape
+    assert any("its pictures change from 160x96 to 320x192" in one for one in reported.warnings)
