@@ -23,6 +23,7 @@ __all__ = [
     "creating",
     "disk_errors",
     "flush_to_disk",
+    "full_temporary_folder",
     "link_or_copy",
     "remove_folder",
     "remove_temporaries",
@@ -63,6 +64,16 @@ def creating(path: Path) -> Generator[None]:
         ) from error
 
 
+def full_temporary_folder(path: Path) -> OutputError:
+    """Return the error for a folder of temporary files without space.
+
+    It is no `DiskFull`, for which a recording, maybe on another disk, deletes parts.
+    """
+    return OutputError(
+        f"cannot write {path}: no space is left there; free some, or let TMPDIR name another folder"
+    )
+
+
 @contextmanager
 def disk_errors(path: Path) -> Generator[None]:
     """Turn a full disk, missing permission or read-only disk under `path` into a clear error."""
@@ -72,11 +83,7 @@ def disk_errors(path: Path) -> Generator[None]:
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
             # `gettempdir` would try to write there.
             if tempfile.tempdir and path == Path(tempfile.tempdir):
-                # Not `DiskFull`, for which a recording, maybe on another disk, deletes parts.
-                raise OutputError(
-                    f"cannot write {path}: no space is left there; free some, or let TMPDIR name "
-                    "another folder"
-                ) from error
+                raise full_temporary_folder(path) from error
             raise DiskFull(
                 f"cannot write {path}: no space is left there; free some, then add --resume to the "
                 "same command"

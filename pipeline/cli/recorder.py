@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any
 
@@ -40,7 +41,7 @@ from pipeline.errors import (
 )
 from pipeline.sources import scheme
 from pipeline.storage import Limit, Recording, free_folder
-from pipeline.storage.recording import disk_bytes
+from pipeline.storage.recording import Pruned, disk_bytes
 from pipeline.telemetry import EventFollower, Receiver
 from pipeline.worker_process import end_unused
 
@@ -175,7 +176,7 @@ class Recorder:
 
     def _is_due(self, now: float) -> bool:
         """Return whether the next part should be started."""
-        if self._current is None:
+        if self._current is None or now < self._retry_at:
             return now >= self._retry_at
         if self._current.clip_at < max(now - RECENT_S, self._refused_at + RECENT_S):
             # During an outage, the current part is the first to reconnect.
@@ -274,7 +275,11 @@ class Recorder:
         elif part.disk_full:
             return
         elif code == UsageError.exit_code:
-            raise UsageError(why)
+            if self._current is None:
+                raise UsageError(why)
+            # Such as a configuration file that was removed.
+            self._back_off()
+            self._warn_once(f"the next part cannot begin ({why}), so this one goes on")
         elif self._current is not None:
             # The first time, an outage may just have begun.
             self._waits_in_line, self._refused_at = self._refused_at > -math.inf, time.monotonic()
@@ -300,7 +305,7 @@ class Recorder:
         if pruned is None:
             raise error
         self._had_no_room = list(self._running)
-        self._tell_pruned(pruned.path, pruned.bytes, pruned.left, "the disk is full")
+        self._tell_pruned(pruned, "the disk is full")
 
     def _review(self) -> None:
         """Measure the parts, and delete the oldest if there is too much."""
@@ -311,7 +316,7 @@ class Recorder:
             return
         for one in self._recording.prune(keep, self._live()):
             why = "the disk is nearly full" if one.no_space else f"--keep {keep.text}"
-            self._tell_pruned(one.path, one.bytes, one.left, why)
+            self._tell_pruned(one, why)
         if keep.bytes is not None and self._recording.size(self._live()) > keep.bytes:
             self._warn_once(f"the parts that are still written take more than --keep {keep.text}")
 
@@ -320,7 +325,11 @@ class Recorder:
         parts = (*self._running, *list(self._latest)[-1:])
         return {self._newest, *(part.folder.name for part in parts)}
 
-    def _tell_pruned(self, path: Path, size: int, left: int, why: str) -> None:
+    def _tell_pruned(self, pruned: Pruned, why: str) -> None:
+        if pruned.error:
+            self._warn(f"cannot delete {pruned.path} ({pruned.error}); --keep no longer counts it")
+            return
+        path, size, left = pruned.path, pruned.bytes, pruned.left
         rest = f"; {left} files that no run had made are still there" if left else ""
         self._say(f"deleted {path}, {decimal(size)} ({why}){rest}")
 
@@ -335,7 +344,9 @@ class Recorder:
         def take(line: str) -> None:
             if line.startswith("{"):
                 event = json.loads(line)
-                later = [p for p in list(self._latest) if p.folder.name > event["part"]]
+                # Not by their names, since the clock may have been set back.
+                since = dropwhile(lambda p: p.folder.name != event["part"], list(self._latest))
+                later = list(since)[1:]
                 starts = [p.started_ns for p in later if p.started_ns is not None]
                 if starts and event.get("start_utc", "") >= utc_text(min(starts)):
                     return

@@ -61,6 +61,8 @@ class Pruned:
     """Number of files and folders in it that were kept, since no run had made them."""
     no_space: bool = False
     """Whether the disk, not the limit, was the reason."""
+    error: str = ""
+    """Why it could not be deleted, if so; it no longer belongs to the recording then."""
 
 
 class Recording:
@@ -255,27 +257,32 @@ class Recording:
         manifest = RunFolder(path).manifest() or {}
         made |= {Path(artifact["path"]).parts[0] for artifact in manifest.get("artifacts", ())}
         # Without it the part is incomplete, in case this is interrupted.
-        for entry in (MANIFEST, *sorted(made - {MANIFEST, STATE}), STATE):
-            if entry in made:
-                remove(path / entry)
-        left = len(list(path.iterdir())) if path.is_dir() else 0
+        try:
+            for entry in (MANIFEST, *sorted(made - {MANIFEST, STATE}), STATE):
+                if entry in made:
+                    remove(path / entry)
+            pruned = Pruned(path, size, len(_entries(path)) if path.is_dir() else 0)
+        except OSError as error:
+            pruned = Pruned(path, size, 0, error=error.strerror or type(error).__name__)
         del self._parts[name]
         self._sizes.pop(name, None)
         self._save_if_possible()
-        return Pruned(path, size, left)
+        return pruned
 
 
 def disk_bytes(path: Path) -> int:
     """Return the disk space that a folder takes, without following links."""
-    total = 0
+    # Earlier places are hard links.
+    blocks: dict[int, int] = {}
     for folder, _, files in os.walk(path):
         for name in files:
             try:
-                total += os.lstat(os.path.join(folder, name)).st_blocks * 512
+                status = os.lstat(os.path.join(folder, name))
             except OSError:
                 # Replaced or deleted in the meantime.
                 continue
-    return total
+            blocks[status.st_ino] = status.st_blocks
+    return 512 * sum(blocks.values())
 
 
 def _entries(folder: Path) -> list[str]:

@@ -121,14 +121,16 @@ class Webhook:
 
     def _deliver(self, event: bytes) -> None:
         """Send an event until it is accepted or given up."""
-        failures = 0
+        failures = answers = 0
         while True:
             try:
                 self._post(event)
             except _Refused as error:
                 failures += 1
                 self._tell(str(error))
-                if error.tries is not None and failures >= error.tries:
+                # Attempts while the receiver was away do not count.
+                answers += error.tries is not None
+                if error.tries is not None and answers >= error.tries:
                     return
             else:
                 self.delivered += 1

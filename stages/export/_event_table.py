@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import sqlite3
@@ -11,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from pipeline.atomic import disk_errors
+from pipeline.atomic import full_temporary_folder
 
 __all__ = ["Event", "EventTable", "line_of"]
 
@@ -87,5 +86,4 @@ def _space() -> Generator[None]:
         if error.sqlite_errorcode not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE):
             raise
         # See https://sqlite.org/tempfiles.html#tempdir.
-        with disk_errors(Path(os.environ.get("TMPDIR", "/var/tmp"))):
-            raise OSError(errno.ENOSPC, str(error)) from error
+        raise full_temporary_folder(Path(os.environ.get("TMPDIR", "/var/tmp"))) from error

@@ -51,8 +51,9 @@ class RunPage:
         place = root if self._place in (None, MAIN) else root / PLACES / self._place
         if self._place == JOINED:
             place = root / JOINED
-        if place.name.startswith(EARLIER) and place != root and not place.is_dir():
-            # The camera has returned to it, or has stopped.
+        passing = place.name.startswith(EARLIER) or (root.parent / NEWEST).is_file()
+        if passing and place != root and not place.is_dir():
+            # The camera has returned to it or has stopped, or another part has begun.
             self._place, place = MAIN, root
         if place != self._shown:
             self._shown = place

@@ -1,5 +1,6 @@
 """Parts of a camera run follow one another, whatever happens to one of them."""
 
+import errno
 import json
 import math
 import os
@@ -202,7 +203,7 @@ def test_the_newest_part_and_files_that_were_added_later_stay(stage) -> None:
     yard = stage(keep=Limit("1MB", bytes=0))
     (first,) = yard.after(0)
     first.started_ns = 1
-    (first.folder / "events.jsonl").write_text("{}")
+    (first.folder / "events.jsonl").write_bytes(bytes(100_000))
     yard.after(100)
     first.fail(-9, "it was ended by SIGKILL")
     yard.after(0)
@@ -210,10 +211,38 @@ def test_the_newest_part_and_files_that_were_added_later_stay(stage) -> None:
     yard.after(2)[-1].fail(3, "cannot read it: nothing listens there")
     yard.after(20)
     assert (first.folder / "events.jsonl").exists()
-    Part.made[-1].started_ns = 2
+    yard.after(20)[-1].started_ns = 2
     yard.after(0)
     yard.after(20)
     assert [path.name for path in first.folder.iterdir()] == ["notes.txt"]
+
+
+def test_a_part_goes_on_if_the_next_one_finds_its_options_invalid(stage) -> None:
+    yard = stage()
+    (first,) = yard.after(0)
+    first.started_ns = 1
+    yard.after(0)
+    yard.after(3600)[-1].fail(2, "there is no file yard.yaml")
+    assert len(yard.after(0)) == 2
+    assert "cannot begin (there is no file yard.yaml), so this one goes on" in yard.said[-1]
+    assert yard.after(3)[2].begun
+    assert not first.ends
+
+
+def test_a_part_that_cannot_be_deleted_is_passed_over(
+    stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def denied(path: Path) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied", path)
+
+    yard = stage(keep=Limit("1MB", bytes=0))
+    (old := yard.recording.new_part()).mkdir()
+    (old / "points.ply").write_bytes(bytes(100_000))
+    with monkeypatch.context() as patch:
+        patch.setattr("pipeline.storage.recording.remove", denied)
+        yard.after(0)
+        yard.after(20)
+    assert yard.said == [f"cannot delete {old} (Permission denied); --keep no longer counts it"]
 
 
 def test_a_crash_costs_one_part_and_many_are_not_made_in_a_row(stage) -> None:
@@ -313,6 +342,10 @@ def test_no_event_is_delivered_by_two_parts(stage) -> None:
     for line in lines:
         take(line)
     assert got == [lines[0], *lines[2:]]
+    # The clock was set back between them.
+    first.folder, first.started_ns = first.folder.with_name("2999"), 3000 * 10**9
+    take(lines[2])
+    assert got[-1] == lines[2]
 
 
 def test_a_finished_part_gives_way_with_all_its_threads() -> None:

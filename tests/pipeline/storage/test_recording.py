@@ -50,6 +50,12 @@ def test_the_oldest_go_until_the_rest_is_within_the_limit(yard: Recording) -> No
     assert list(yard.prune(SMALL, ())) == []
 
 
+def test_hard_links_count_once(yard: Recording) -> None:
+    part = make(yard)
+    os.link(part / "images" / "0.jpg", part / "images" / "1.jpg")
+    assert 400_000 <= yard.size() < 430_000
+
+
 def test_what_is_written_is_kept(yard: Recording) -> None:
     parts = [make(yard, 2_000_000) for _ in range(3)]
     with (parts[1] / ".reel3d" / "lock").open("w") as held:

@@ -114,14 +114,15 @@ def test_events_wait_until_the_receiver_is_there() -> None:
     with Webhook(f"http://127.0.0.1:{port}", said.append) as hook:
         for n in range(3):
             hook.put(json.dumps(n))
-        time.sleep(0.3)
-        with serving(port=port) as server:
+        time.sleep(0.6)
+        # A server that starts is often not ready at once.
+        with serving(503, port=port) as server:
             end = time.monotonic() + 10
             while hook.lost and time.monotonic() < end:
                 time.sleep(0.02)
-    assert server.got == [0, 1, 2]
+    assert server.got == [0, 0, 1, 2]
     why = "nothing listens there (connection refused)"
-    assert said == [f"events do not reach http://127.0.0.1:{port}: {why}; the run continues"]
+    assert said[:-1] == [f"events do not reach http://127.0.0.1:{port}: {why}; the run continues"]
 
 
 def test_one_that_hangs_costs_the_oldest_events_and_little_time(

@@ -16,7 +16,7 @@ import pytest
 
 from pipeline.contract.event_feed import FEED
 from pipeline.contract.wall_clock import FACTS
-from pipeline.errors import UsageError
+from pipeline.errors import DiskFull, OutputError, UsageError
 from stages.export import frames as frames_export
 from stages.export._event_table import EventTable
 from stages.export._renewal import Renewal
@@ -282,6 +282,17 @@ def test_a_full_disk_is_one_clear_line(model, most_bytes, tmp_path):
         str(caught.value),
     )
     assert list(tmp_path.rglob("*.*")) == []
+
+
+def test_a_full_temporary_folder_is_not_taken_for_the_disk_of_the_run():
+    """A recording would delete its oldest parts."""
+    table = EventTable()
+    table._database.execute("PRAGMA max_page_count = 3")
+    event = {"label": "pan-left", "kind": "camera", "model": "action/motion"}
+    with pytest.raises(OutputError, match="let TMPDIR name another folder") as caught:
+        table.add({"start_s": n, "end_s": n + 1, **event} for n in range(1000))
+    table.close()
+    assert not isinstance(caught.value, DiskFull)
 
 
 @pytest.mark.slow

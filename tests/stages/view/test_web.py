@@ -273,10 +273,13 @@ def test_the_page_follows_the_newest_part_of_a_camera_run(server, run_folder, tm
     page.update()
     first = page.scene
     assert server.scene.get_handle_by_name("/cameras/7") is not None
+    (yard / "first" / "joined").mkdir()
+    page.choose("joined")
     (yard / "next").mkdir()
     write_text(yard / NEWEST, "next")
     page.update()
     assert page.scene is not first
+    assert page._shown == yard / "next", "it has no such place"
     assert page.scene.cameras is None
     assert server.scene.get_handle_by_name("/cameras/7") is None
     assert "next" in page.panel._state.content
