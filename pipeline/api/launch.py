@@ -304,10 +304,10 @@ def make_source(uri: str, taken: Sequence[str] = ()) -> Source:
     if "://" in uri:
         host, _, path = re.split("[?#]", shown.partition("://")[2])[0].partition("/")
         host = re.sub(r":\d+$", "", host.rpartition("@")[2]).lower()
-        # The cameras of one recorder may differ only in the query.
+        # The cameras of one recorder differ only in these; the rest of a query may be secret.
         query = shown.partition("?")[2].split("&") if is_camera(uri) else []
-        public = (pair for pair in query if pair and "***" not in pair)
-        stem = clean_name("/".join([host, path, *public]))
+        channel = (pair for pair in query if re.fullmatch(r"(?i)(channel|camera)=\d{1,4}", pair))
+        stem = clean_name("/".join([host, path, *channel]))
     else:
         # A folder keeps its whole name, dots included.
         path = Path(uri)
