@@ -32,6 +32,9 @@ AT_EDGE_S = 0.4
 """An object that is there so soon after the start of a shot did not enter it."""
 ENTERS_S = 1.0
 """How long entering and leaving last."""
+LONG_S, CONTINUED_S = 30.0, 2.0
+"""Length from which a track may have been ended by `track.longest_s`, and the time within which
+another of its label then continues it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +74,21 @@ def happenings(run: Run) -> list[Happening]:
             start_s, end_s, row["label"], frozenset(words), row["score"] or 0.5, row["track"]
         )
         found.append(one)
-        if row["track"] is not None:
-            found += _comings_and_goings(one, cuts)
+    tracks = [one for one in found if one.track is not None]
+    long = [one for one in tracks if one.end_s - one.start_s >= LONG_S]
+    links = [
+        (one, other)
+        for one in long
+        for other in tracks
+        if one.label == other.label and 0 <= other.start_s - one.end_s <= CONTINUED_S
+    ]
+    no_events = {(one, "leaves") for one, _ in links} | {(other, "enters") for _, other in links}
+    if not run.finished:
+        # The last shot has no event yet, and neither has the track that continues a long one.
+        cuts.append((max((end for _, end in cuts), default=0.0), np.inf))
+        no_events |= {(one, "leaves") for one in long if one.end_s > cuts[-1][0]}
+    for one in tracks:
+        found += _comings_and_goings(one, cuts, no_events)
     return found + _at_rest(run)
 
 
@@ -99,14 +115,16 @@ def _at_rest(run: Run) -> list[Happening]:
     return found
 
 
-def _comings_and_goings(one: Happening, cuts: Sequence[tuple[float, float]]) -> Iterable[Happening]:
+def _comings_and_goings(
+    one: Happening, cuts: Sequence[tuple[float, float]], no_events: set[tuple[Happening, str]]
+) -> Iterable[Happening]:
     start_s = max((start for start, _ in cuts if start <= one.start_s), default=0.0)
     end_s = min((end for _, end in cuts if end >= one.end_s), default=one.end_s)
     for word, at_s, happens in (
         ("enters", one.start_s, one.start_s - start_s > AT_EDGE_S),
         ("leaves", one.end_s, end_s - one.end_s > AT_EDGE_S),
     ):
-        if happens:
+        if happens and (one, word) not in no_events:
             yield Happening(
                 max(at_s - ENTERS_S / 2, start_s),
                 min(at_s + ENTERS_S / 2, end_s),

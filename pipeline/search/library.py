@@ -118,9 +118,7 @@ class Index:
             known = self._known()
             gone = [name for name in known if known[name] != now.get(name)]
             for start in range(0, len(gone), 500):
-                names = ", ".join(
-                    "'" + n.replace("'", "''") + "'" for n in gone[start : start + 500]
-                )
+                names = _quoted(gone[start : start + 500])
                 for table in (self._name, f"{self._name}-runs"):
                     self._table(table).delete(f"run IN ({names})")
             new = [name for name in now if known.get(name) != now[name]]
@@ -133,10 +131,20 @@ class Index:
         return self._table(self._name).count_rows()
 
     def nearest(self, feature: Array) -> list[Path]:
-        """Return the runs with the rows whose features match best, the best first."""
+        """Return the runs with the rows whose features match best, the best first.
+
+        They are at least `SCANNED`, if there are as many.
+        """
+        names: list[str] = []
         with self._errors():
-            found = nearest_rows(self._table(self._name), feature, NEAREST, "run")
-        return [self._root / name for name in dict.fromkeys(found["run"].to_pylist())]
+            while len(names) < SCANNED:
+                # All of these rows may be of one run, such as an hour of a parked car.
+                others = f"run NOT IN ({_quoted(names)})" if names else None
+                found = nearest_rows(self._table(self._name), feature, NEAREST, "run", others)
+                names += dict.fromkeys(found["run"].to_pylist())
+                if len(found) < NEAREST:
+                    break
+        return [self._root / name for name in names]
 
     def _add(self, new: Sequence[str], stamps: dict[str, int]) -> None:
         import pyarrow as pa
@@ -259,10 +267,18 @@ def approximate(table: Any) -> None:
     table.optimize()
 
 
-def nearest_rows(table: Any, feature: Array, count: int, column: str) -> Any:
+def _quoted(names: Iterable[str]) -> str:
+    """Return names as a list of SQL."""
+    return ", ".join("'" + name.replace("'", "''") + "'" for name in names)
+
+
+def nearest_rows(
+    table: Any, feature: Array, count: int, column: str, where: str | None = None
+) -> Any:
     """Return one column of the rows whose features match best, the best first, as a table."""
+    query = table.search(feature.astype(np.float32))
     return (
-        table.search(feature.astype(np.float32))
+        (query if where is None else query.where(where, prefilter=True))
         .distance_type("dot")
         .nprobes(PARTS)
         .refine_factor(REFINED)

@@ -118,11 +118,15 @@ def _things(
             ]
             groups.append((thing.position, [*(matches[n] for n in mine), *same]))
     rest = []
-    for n, match in enumerate(matches):
-        if n not in grouped:
-            # Where the position is not known, the thing seen just before or after is the same.
-            near = [group for _, group in groups if _apart_s(match, group) <= gap_s]
-            (min(near, key=lambda group: _apart_s(match, group)) if near else rest).append(match)
+    located = [len(group) for _, group in groups]
+    others = (match for n, match in enumerate(matches) if n not in grouped)
+    for match in sorted(others, key=lambda match: match.start_s):
+        # Where the position is not known, the thing seen just before or after is the same. Of the
+        # matches that were added so, only the last one can be the nearest.
+        known = ([*group[:n], group[-1]] for (_, group), n in zip(groups, located, strict=True))
+        apart_s = [_apart_s(match, some) for some in known]
+        near = min(apart_s, default=np.inf) <= gap_s
+        (groups[int(np.argmin(apart_s))][1] if near else rest).append(match)
     return [*groups, (None, rest)] if rest else groups
 
 

@@ -14,6 +14,7 @@ from pipeline.api import Run
 from pipeline.api import open as open_run
 from pipeline.contract import Array, Embeddings, Encoder, Query, Tracks
 from pipeline.contract.encoder import words_of
+from pipeline.contract.places import folder_of_place
 from pipeline.contract.read_back import read_back
 from pipeline.errors import UsageError
 from pipeline.search.encoders import Encoders, Question
@@ -425,4 +426,5 @@ def _with_view(moment: Moment) -> Moment:
     k, cameras = place.nearest(moment.frame_s), place.cameras
     if k is None or cameras is None:
         return moment
-    return replace(moment, T_world_camera=place.pose_at(moment.frame_s), picture=cameras.names[k])
+    picture = Path(folder_of_place(moment.place or 0), cameras.names[k]).as_posix()
+    return replace(moment, T_world_camera=place.pose_at(moment.frame_s), picture=picture)

@@ -38,3 +38,13 @@ def test_a_damaged_index_is_one_line(tmp_path: Path, emptied: str) -> None:
     with pytest.raises(UsageError, match=r"cannot be used \(.*\); delete .*search, and") as raised:
         library.Index(tmp_path, ("some", "")).nearest(np.ones(4))
     assert ".rs:" not in str(raised.value)
+
+
+def test_a_run_that_matches_for_long_does_not_hide_the_others(tmp_path: Path) -> None:
+    runs = ["parked"] * library.NEAREST + ["passing"]
+    values = np.repeat(np.float32([1] * library.NEAREST + [0.9]), 4)
+    feature = pa.FixedSizeListArray.from_arrays(pa.array(values), 4)
+    database = lancedb.connect(tmp_path / library.FOLDER)
+    database.create_table("some", pa.table({"run": runs, "feature": feature}))
+    found = library.Index(tmp_path, ("some", "")).nearest(np.ones(4))
+    assert [run.name for run in found] == ["parked", "passing"]

@@ -20,7 +20,7 @@ from pipeline.errors import UsageError
 from pipeline.search import Filters, Moment, Question, find_runs, search
 from pipeline.search.library import FILE, FOLDER, SCANNED, Index, encoder_of
 from pipeline.search.pictures import picture_at
-from pipeline.search.search import TrackedObjects
+from pipeline.search.search import TrackedObjects, _with_view
 from pipeline.storage import RunFolder
 from stages._geometry.transforms import align_cameras
 from tests.support import results
@@ -158,6 +158,17 @@ def test_a_tracked_object_at_rest_has_a_position(
     run = searched.run
     moment = Moment(run=run.folder, start_s=0.5, end_s=9, score=1, frame=0, frame_s=4)
     assert searched.off_m(1, TrackedObjects(run).located(moment, 1)) < 0.1
+
+
+@pytest.mark.slow
+def test_the_picture_of_a_further_place_is_in_its_folder(
+    searched: Searched, tmp_path: Path
+) -> None:
+    folder = shutil.copytree(searched.run.folder, tmp_path / "run")
+    shutil.copytree(searched.run.folder, folder / "places" / "1")
+    moment = _with_view(Moment(run=folder, start_s=0, end_s=4, score=1, frame_s=2, place=1))
+    assert str(moment.picture).startswith("places/1/images/")
+    assert (folder / str(moment.picture)).is_file()
 
 
 @pytest.mark.slow
