@@ -49,7 +49,11 @@ class Assembler:
         if self._fixed is None:
             self._overlays.pop(frames.shot, None)
         else:
-            self._overlays[frames.shot] = packed(self._fixed)
+            # A camera that is often lost has many shots with the same overlay.
+            mask, before = packed(self._fixed), self._overlays.get(frames.shot - 1)
+            if before is not None and np.array_equal(before, mask):
+                mask = before
+            self._overlays[frames.shot] = mask
 
     def frame(self, frames: Frames, t: int, masks: Masks | None) -> CandidateFrame:
         """Return frame t of that clip, without copying its pixels."""

@@ -31,6 +31,8 @@ STEEPEST = 4.0
 """Largest gradient that may be shading, gray levels per pixel."""
 DARK = 16
 """Gray level up to which a pixel counts as dark."""
+LIT = 2 * DARK
+"""Gray level above which a black region is none any more."""
 ALWAYS = 0.97
 """Minimum share of the steps in which a pixel of a black region is dark."""
 AGREED = 0.7
@@ -117,6 +119,29 @@ class Evidence:
         """Whether the camera moves, and not only objects in front of a static one."""
         return self.agreed >= AGREED * self.tried
 
+    @property
+    def black(self) -> Array:
+        """Pixels that were dark in nearly all steps, bool [h, w]."""
+        return self.dark >= ALWAYS * max(self.count, 1)
+
+    def without_lit(self, mask: Array, black: Array, image: Array) -> Array:
+        """Return a mask without its mostly black regions that are lit now; forget their darkness.
+
+        Args:
+            mask: bool [h, w].
+            black: Its pixels that were black, bool [h, w].
+            image: The newest frame, uint8 [H, W, 3].
+        """
+        small = cv2.resize(image, mask.shape[::-1], interpolation=cv2.INTER_NEAREST)
+        lit = black & (cv2.cvtColor(small, cv2.COLOR_RGB2GRAY) > LIT)
+        count, region = cv2.connectedComponents(mask.astype(np.uint8))
+        mostly = 2 * np.bincount(region[lit], minlength=count) > np.bincount(region.ravel())
+        gone = mask & mostly[region]
+        if not gone.any():
+            return mask
+        self.dark = np.where(gone, np.float32(0), self.dark)
+        return mask & ~gone
+
     def add(self, details: Details, motion: Array, length: float) -> None:
         """Add the frame at the end of a step, with the motion returned by `scene_motion`."""
         height, width = details.gray.shape
@@ -159,7 +184,7 @@ class Evidence:
         """Return the regions of a mask that look the same in a frame as before."""
         count, region = cv2.connectedComponents(mask.astype(np.uint8))
         lit = details.gray > DARK
-        black = self.dark >= ALWAYS * max(self.count, 1)
+        black = self.black
         alike = details.x * self.x + details.y * self.y
         alike /= details.strength + np.float32(0.5)
         alike = np.where(black, self.dark * ~lit, alike)

@@ -41,7 +41,7 @@ class Model(Stage[Config]):
     """Detector of what does not move with the scene; the mask of a shot grows over time."""
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
 
     def open(self, context: Context) -> None:
         """Start without evidence."""
@@ -52,6 +52,8 @@ class Model(Stage[Config]):
         self._evidence: Evidence | None = None
         self._step: SceneStep | None = None
         self._mask = np.zeros((0, 0), np.bool_)
+        self._black = self._mask
+        """The pixels of the mask that were black when they were added."""
         self._largest = 0.0
 
     def process(self, frames: Frames, motion: Motion) -> Overlay:
@@ -62,7 +64,7 @@ class Model(Stage[Config]):
         evidence = self._evidence
         if evidence is None or evidence.steps.shape != size[::-1]:
             evidence = self._evidence = Evidence.none(size[1], size[0])
-            self._mask = np.zeros(size[::-1], np.bool_)
+            self._mask = self._black = np.zeros(size[::-1], np.bool_)
             self._step = None
         news = False
         for t in range(count):
@@ -95,18 +97,24 @@ class Model(Stage[Config]):
             self._last_index = int(frames.index[t])
         if news and evidence.camera_moves:
             # Snapshots refer to the mask: it is never modified in place.
-            self._mask = self._mask | fixed_pixels(evidence)
+            new = fixed_pixels(evidence) & ~self._mask
+            self._black = (self._black & self._mask) | (new & evidence.black)
+            self._mask = self._mask | new
         elif news:
             self._mask = np.zeros_like(self._mask)
+        if (self._black & self._mask).any():
+            # A night sky above a lit street looks like a bar, until dawn.
+            self._mask = evidence.without_lit(self._mask, self._black, frames.images[-1])
         return Overlay(clip=frames.clip, mask=self._enlarged(width, height, frames.invalid))
 
     def snapshot(self) -> dict[str, Any]:
         """Return the state as plain data."""
-        self._mask.flags.writeable = False
+        self._mask.flags.writeable = self._black.flags.writeable = False
         state: dict[str, Any] = {
             "shot": self._shot,
             "last_index": self._last_index,
             "mask": self._mask,
+            "black": self._black,
             "largest": self._largest,
         }
         for name in ("evidence", "step"):
@@ -118,7 +126,7 @@ class Model(Stage[Config]):
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot."""
         self._shot, self._last_index = state["shot"], state["last_index"]
-        self._mask, self._largest = state["mask"], state["largest"]
+        self._mask, self._black, self._largest = state["mask"], state["black"], state["largest"]
         self._evidence = Evidence.restored(state["evidence"]) if "evidence" in state else None
         self._step = SceneStep.restored(state["step"]) if "step" in state else None
 

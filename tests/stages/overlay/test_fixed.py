@@ -10,7 +10,7 @@ import pytest
 
 from pipeline.contract import Event, Frames, Keyframes, Motion, Overlay, Source, Warn
 from stages.pose._matching.failure_reasons import why_no_motion
-from tests.support.motions import clip_of, opened
+from tests.support.motions import clip_of, opened, texture
 from tests.support.overlays import Draw, bars, bonnet, clock, logo, over, subtitle, vignette
 from tests.support.scenes import alone
 
@@ -115,6 +115,17 @@ def test_a_pan_along_a_level_horizon_leaves_the_sky() -> None:
     wide = np.concatenate([np.full((90, 700, 3), (150, 190, 235), np.uint8), ground])
     film = np.stack([wide[:, 5 * i : 5 * i + 320] for i in range(46)])
     assert not masked(film).any()
+
+
+def test_a_night_sky_is_released_by_day() -> None:
+    """The camera rests by then."""
+    street = texture(180, 500, 1)
+    pan = np.stack([street[:, 5 * n : 5 * n + 320] for n in range(31)])
+    day = np.repeat(pan[-1:], 15, axis=0)
+    pan[:, :70] = 5
+    stage = opened("overlay", "fixed")
+    found = [stage.process(*clip).mask for clip in clips(np.concatenate([pan, day]))]
+    assert [mask is not None for mask in found[1:]] == [True, False]
 
 
 def test_a_logo_outlasts_a_cut_and_bars_that_end_do_not() -> None:
