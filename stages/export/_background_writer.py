@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -35,35 +37,59 @@ class BackgroundWriter:
         self._renewal = Renewal(every_s)
         self._thread = ThreadPoolExecutor(1, artifact.path)
         self._pending: Future[None] | None = None
+        self._latest = deque[Write](maxlen=1)
+        self._written, self._hurry = threading.Event(), threading.Event()
 
     def renew(self, prepare: Callable[[], Write]) -> None:
-        """Start the write that `prepare` returns, if one is due and none is running.
+        """Do the write that `prepare` returns once one is due, unless a later one replaces it.
+
+        No further call is needed for that: the next clip of a camera may never come.
 
         Raises:
             OutputError: The previous write failed.
         """
+        self._latest.append(prepare())
+        self._report()
         if self._pending is None or self._pending.done():
-            self.wait()
-            if self._renewal.due:
-                self._pending = self._thread.submit(self._replace, prepare())
+            if self._pending is not None:
+                self._pending.result()
+            self._pending = self._thread.submit(self._catch_up)
 
     def finish(self, write: Write) -> None:
         """Write the final state, and wait for it."""
         self.wait()
-        self._pending = self._thread.submit(self._replace, write)
-        self.wait()
+        self._thread.submit(self._replace, write).result()
+        self._report()
 
     def wait(self) -> None:
-        """Wait for a running write, and report its outcome."""
+        """Wait for a write that is due, and report its outcome; one that is not is dropped."""
         pending, self._pending = self._pending, None
-        if pending is not None:
-            pending.result()
-            self._context.report(self._artifact)
+        self._hurry.set()
+        try:
+            if pending is not None:
+                pending.result()
+        finally:
+            self._hurry.clear()
+            self._latest.clear()
+        self._report()
 
     def close(self) -> None:
-        """End the thread after a running write."""
+        """End the thread after a write that is due."""
+        self._hurry.set()
         self._thread.shutdown()
+
+    def _catch_up(self) -> None:
+        while self._latest:
+            if not self._renewal.due and self._hurry.wait(self._renewal.remaining_s):
+                return
+            self._replace(self._latest.pop())
 
     def _replace(self, write: Write) -> None:
         with self._renewal.writing(), replacing(self._path) as temporary:
             write(temporary)
+        self._written.set()
+
+    def _report(self) -> None:
+        if self._written.is_set():
+            self._written.clear()
+            self._context.report(self._artifact)

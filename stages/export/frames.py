@@ -17,6 +17,7 @@ from pydantic import Field
 
 from pipeline.contract import Array, Artifact, Context, Frames, Keyframes, Motion, Options, Stage
 from pipeline.contract.wall_clock import started_at
+from pipeline.errors import PartNotMade
 from stages.export._background_writer import BackgroundWriter, Write
 from stages.export._scratch import Scratch, Spool
 
@@ -134,7 +135,13 @@ class Model(Stage[Config]):
         self._keyframes = set(state["keyframes"].tolist())
 
     def finish(self) -> None:
-        """Write the whole table."""
+        """Write the whole table.
+
+        Raises:
+            PartNotMade: There were only keyframes, as with `reel3d export`.
+        """
+        if self._keyframes and self._newest is None and not self._spool.length:
+            raise PartNotMade(f"{FILE} needs all frames, which only a run has; it is left as it is")
         if self._newest is not None:
             self._put_aside([self._newest])
             self._newest = None

@@ -16,7 +16,7 @@ import pytest
 
 from pipeline.contract.event_feed import FEED
 from pipeline.contract.wall_clock import FACTS
-from pipeline.errors import DiskFull, OutputError, UsageError
+from pipeline.errors import DiskFull, OutputError, PartNotMade, UsageError
 from stages.export import frames as frames_export
 from stages.export._event_table import EventTable
 from stages.export._renewal import Renewal
@@ -131,6 +131,22 @@ def test_the_files_of_events_catch_up_without_a_further_event(tmp_path):
         assert count_in(tmp_path / "events.jsonl", "\n") == n
     stage.close()
     assert not (tmp_path / FEED).exists(), "a file has no feed"
+
+
+def test_the_frame_table_catches_up_without_a_further_clip(tmp_path):
+    stage, _ = results.opened("export", "frames", tmp_path, every_s=0.2)
+    for frames, motion in results.clips():
+        stage.process(frames, motion)
+    path = tmp_path / "frames.parquet"
+    until(lambda: path.exists() and pq.read_metadata(path).num_rows == results.COUNT - 1)
+    stage.close()
+
+
+def test_keyframes_alone_do_not_replace_the_frame_table(tmp_path):
+    results.export("frames", tmp_path, results.clips())
+    with pytest.raises(PartNotMade, match="needs all frames"):
+        results.export("frames", tmp_path, [(results.keyframes(),)])
+    assert pq.read_metadata(tmp_path / "frames.parquet").num_rows == results.COUNT
 
 
 def test_events_of_a_camera_do_not_wait_for_a_busy_disk(tmp_path, monkeypatch):
