@@ -9,7 +9,7 @@ import platform
 import shutil
 import threading
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -322,7 +322,9 @@ def _first_place(folder: RunFolder, artifacts: list[dict[str, Any]]) -> list[dic
     return [folder.describe(f"{PLACES}/0", "links to the largest place")] if others else []
 
 
-def _write_tables(folder: RunFolder, planned_stages: list[PlannedStage]) -> None:
+def _write_tables(
+    folder: RunFolder, planned_stages: list[PlannedStage], pending: Iterable[tuple[str, Loss]] = ()
+) -> None:
     rows: list[dict[str, Any]] = []
     for planned in planned_stages:
         row = {
@@ -332,24 +334,26 @@ def _write_tables(folder: RunFolder, planned_stages: list[PlannedStage]) -> None
         }
         rows.append({**row, **planned.meter.metrics})
     folder.write_jsonl("metrics.jsonl", rows)
-    losses = [
-        {"stage": planned.name, **asdict(loss)}
-        for planned in planned_stages
-        for loss in planned.meter.losses
-    ]
+    recorded = ((planned.name, loss) for planned in planned_stages for loss in planned.meter.losses)
+    losses = [{"stage": name, **asdict(loss)} for name, loss in (*recorded, *pending)]
     folder.write_jsonl("errors.jsonl", losses)
 
 
 @contextmanager
-def live_tables(prepared: PreparedRun) -> Generator[None]:
-    """Renew the tables within this context, so that metrics of a live source can be followed."""
+def live_tables(
+    prepared: PreparedRun, pending: Callable[[], list[tuple[str, Loss]]] = list
+) -> Generator[None]:
+    """Renew the tables within this context, so that metrics of a live source can be followed.
+
+    `pending` returns the losses that no meter holds yet, with the names of their stages.
+    """
     ended = threading.Event()
 
     def renew() -> None:
         while not ended.wait(TABLES_EVERY_S):
             # A full disk is reported by the run itself.
             with suppress(OutputError, OSError):
-                _write_tables(prepared.folder, prepared.planned_stages)
+                _write_tables(prepared.folder, prepared.planned_stages, pending())
 
     thread = threading.Thread(target=renew, name="tables", daemon=True)
     thread.start()

@@ -113,7 +113,7 @@ class StreamRun(StreamHooks):
         self._fast_forward()
         prepared = self.prepared
         if self._live:
-            self._tables.enter_context(live_tables(prepared))
+            self._tables.enter_context(live_tables(prepared, self._pending_losses))
         pools, sink_pool = assign_pools(
             self.dataflow,
             prepared.planned_stages,
@@ -210,6 +210,10 @@ class StreamRun(StreamHooks):
     def on_not_yet(self, stage: str, loss: Loss) -> None:
         """Show why the place of a camera lacks something."""
         self._warnings.not_yet(stage, loss)
+
+    def _pending_losses(self) -> list[tuple[str, Loss]]:
+        running = (stage for stage in self.dataflow.stages if not stage.finalized)
+        return [(stage.name, loss) for stage in running for loss in list(stage.lost)]
 
     def on_finalized(self, stage: StageState) -> None:
         """Record the end of a stage."""

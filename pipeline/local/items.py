@@ -6,14 +6,16 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from pipeline.chain import PARTS
-from pipeline.contract import Actions, Keyframes, Splats, Tracks, Views
+from pipeline.contract import Actions, Keyframes, Loss, Splats, Tracks, Views
 from pipeline.contract.places import keeps_beginning
 from pipeline.local.prefetch import Prefetch
+from pipeline.telemetry.meter import add_loss
 
 __all__ = [
     "EVENTS",
     "Items",
     "Messages",
+    "MissedStates",
     "after_first",
     "ahead_of_clip",
     "close_items",
@@ -30,6 +32,37 @@ Messages = dict[type, Any]
 EVENTS = {Actions, Tracks}
 """Messages that a camera's clip does not hold back."""
 Items = Iterator[Messages]
+
+
+class MissedStates:
+    """Finds the places whose last state a stage has missed, since it had failed.
+
+    Args:
+        counts: Whether that is a loss; splats skip states anyway.
+    """
+
+    def __init__(self, *, counts: bool) -> None:
+        self._counts, self._why = counts, ""
+        self._index: list[int] = []
+        self.losses: list[Loss] = []
+
+    def note(self, item: Messages, why: str = "") -> None:
+        """Note that a state was missed; without a reason, for that of the one before."""
+        if self._counts and isinstance(views := item.get(Views), Views):
+            self._index, self._why = views.index.tolist(), why or self._why
+
+    def before(self, item: Messages) -> Loss | None:
+        """Return the loss if the state before an item was missed, and this one lacks its views."""
+        if Views not in item:
+            return None
+        views, missed, self._index = item[Views], self._index, []
+        # Several finished places are made from the keyframes again.
+        if not missed or not isinstance(views, Views):
+            return None
+        if keeps_beginning(missed, views.index.tolist(), views.dropped_before):
+            return None
+        add_loss(self.losses, loss := Loss(what="the end of an earlier place", why=self._why))
+        return loss
 
 
 def only(items: Items, wanted: set[type], *, growing: bool) -> Items:

@@ -39,6 +39,7 @@ from pipeline.local.items import (
     EVENTS,
     Items,
     Messages,
+    MissedStates,
     after_first,
     ahead_of_clip,
     close_items,
@@ -52,6 +53,7 @@ from pipeline.local.items import (
 from pipeline.local.prefetch import Prefetch
 from pipeline.storage import PlannedStage, RunFolder
 from pipeline.telemetry import LiveWarnings, ProgressListener
+from pipeline.telemetry.meter import add_loss
 from pipeline.worker import (
     ChildProcess,
     EventLog,
@@ -362,6 +364,7 @@ class _StageRunner:
         self._child: ChildProcess | None = None
         self._events = EventLog(runner.folder.scratch(planned.name) / "messages.jsonl")
         self._persisted: list[str] = []
+        self._missed = MissedStates(counts=planned.link.part == 1)
         self._started = False
         self._stopped = False
         self._end_reported = False
@@ -426,7 +429,13 @@ class _StageRunner:
         self._growing = self._planned.link.part > 0 and any(
             getattr(message, "growing", False) for message in item.values()
         )
-        if self._growing and (time.monotonic() < self._again_at or self._runner.overdue()):
+        if cut_short := self._missed.before(item):
+            self._planned.tainted = True
+            self._runner.warnings.take(self._planned.name, cut_short)
+        if self._growing and time.monotonic() < self._again_at:
+            self._missed.note(item)
+            return
+        if self._growing and self._runner.overdue():
             return
         exports_splats = self._planned.link.part == 2 and not self._planned.link.ports.makes
         if self._growing and self._runner.finished and exports_splats:
@@ -556,8 +565,9 @@ class _StageRunner:
             if verdict.costs == "run":
                 raise
             what = f"clip {where}" if verdict.costs == "clip" else planned.makes_shown
-            planned.meter.losses.append(Loss(what=what, why=verdict.why, detail=verdict.detail))
+            add_loss(planned.meter.losses, Loss(what=what, why=verdict.why, detail=verdict.detail))
             if self._growing:
+                self._missed.note(item, verdict.why)
                 self._start_later(verdict.why)
                 return
             self._runner.warnings.take(planned.name, planned.meter.losses[-1])
@@ -584,6 +594,7 @@ class _StageRunner:
             self._persisted.append(self._runner.folder.keep(planned.name, planned.key, joined))
         if self._started and not self._stopped:
             planned.state = "made"
+        planned.meter.losses += self._missed.losses
         planned.finalize(self._runner.folder, self._persisted)
         if not self._end_reported:
             self._runner.listener.on_stage_end(planned.name, planned.state, planned.meter)

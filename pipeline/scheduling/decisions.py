@@ -47,6 +47,8 @@ class PlaceCutShort:
 
     stream: StreamInfo
     stage: StageState
+    why: str = ""
+    """Why the stage failed on it; empty if it was lost."""
 
 
 Decision = Ready | Release | Restart | Skipped | PlaceCutShort

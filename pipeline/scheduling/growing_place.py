@@ -60,7 +60,7 @@ class _Part:
     left: deque[StageState] = field(default_factory=deque[StageState])
     """Stages that have not received this state."""
     task: Task | None = None
-    missed: tuple[StageState, tuple[int, ...]] | None = None
+    missed: tuple[StageState, tuple[int, ...], str] | None = None
     """Stage for which the last state was lost, and its `_State.index`."""
     repeats: bool = False
     """Whether this state passes through the stages again, unless another one waits by then."""
@@ -146,15 +146,22 @@ class GrowingPlace:
             part.state.index = outcome.index or part.state.index
             part.seconds += seconds
 
+    def missed(self, task: Task, why: str = "") -> None:
+        """Note that a stage made nothing of a state; a loss, unless the next one holds it."""
+        part = self._part_of(task)
+        if part is None or part is self._splats:
+            return
+        if part.state.archived:
+            self._decisions.append(PlaceCutShort(self.info, task.stage, why))
+        elif part in self._reconstruction[1:]:
+            # The poses report what they miss.
+            part.missed = task.stage, part.state.index, why
+
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
         part = self._part_of(task)
         if part is not None:
-            if part is not self._splats and part.state.archived:
-                self._decisions.append(PlaceCutShort(self.info, task.stage))
-            elif part in self._reconstruction[1:]:
-                # The poses report what they miss.
-                part.missed = task.stage, part.state.index
+            self.missed(task)
             self._release(part.state.messages)
             part.task, part.state = None, _State()
             self._leave(part)
@@ -241,9 +248,9 @@ class GrowingPlace:
     def _check_missed(self, part: _Part) -> None:
         """Report a lost state unless the one that a part begins continues it."""
         if part.missed is not None:
-            (stage, index), part.missed = part.missed, None
+            (stage, index, why), part.missed = part.missed, None
             if not keeps_beginning(index, part.state.index):
-                self._decisions.append(PlaceCutShort(self.info, stage))
+                self._decisions.append(PlaceCutShort(self.info, stage, why))
 
     def _offer(self, part: _Part, stage: StageState) -> None:
         taken = None if stage.stopped else stage.planned.link.ports.take(part.state.messages)

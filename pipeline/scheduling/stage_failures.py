@@ -18,6 +18,7 @@ from pipeline.scheduling.pools import WorkerPool
 from pipeline.scheduling.streams import Stream
 from pipeline.scheduling.tasks import FINISH, StageState, Task
 from pipeline.scheduling.worker_manager import WorkerManager
+from pipeline.telemetry.meter import add_loss
 from pipeline.worker import Failed, Failure, Verdict, judge_source, judge_stage
 
 __all__ = ["StageFailures", "withdraw"]
@@ -66,10 +67,10 @@ class StageFailures:
         log.warning("%s: %s; %s continues with the next one", task.where, LOST, task.stage.name)
         stream.dataflow.grown(task, None)
 
-    def place_cut_short(self, stream: Stream, stage: StageState) -> None:
-        """Report that such a state was the last one of its place."""
+    def place_cut_short(self, stream: Stream, stage: StageState, why: str = "") -> None:
+        """Report that such a state, or one that failed for a reason, was the last of its place."""
         stage.planned.tainted = True
-        stage.lost.append(Loss(what="the end of an earlier place", why=LOST))
+        stage.lost.append(Loss(what="the end of an earlier place", why=why or LOST))
         stream.hooks.on_reported(stage.name, stage.lost[-1])
 
     def failed(
@@ -112,6 +113,7 @@ class StageFailures:
         for worker in list(pool.workers):
             if pool.kind == "place" and worker.state == "ready" and not worker.tasks:
                 self._workers.stop(worker)
+        stream.dataflow.growing.missed(task, verdict.why)
         stream.dataflow.grown(task, {})
 
     def _failed_beside(self, stream: Stream, task: Task, failure: Failure) -> None:
@@ -158,7 +160,7 @@ class StageFailures:
         again = bool(item.recompute & stage.bit)
         if not stage.stopped:
             stage.planned.tainted = True
-            (stage.planned.meter.losses if stage.finalized else stage.lost).append(loss)
+            add_loss(stage.planned.meter.losses if stage.finalized else stage.lost, loss)
             stream.hooks.on_reported(stage.name, loss)
         if stage.kind == "stateful":
             stage.poison.add(task.place)

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import re
 import resource
 import time
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from pipeline.contract import Artifact, Event, Loss, Metric, Warn
 
-__all__ = ["Meter", "forget_peak", "peak_memory_bytes"]
+__all__ = ["Meter", "add_loss", "forget_peak", "peak_memory_bytes"]
 
 MOST_POINTS = 500
 """Number of points of a curve from which every second one is dropped, so that memory stays flat."""
+MOST_LOSSES = 1000
+"""Number of losses of a stage that are listed one by one; a camera can lose a clip every second."""
 
 
 @dataclass
@@ -42,7 +45,7 @@ class Meter:
             if event.lasting:
                 self.lasting.append(event.text)
         elif isinstance(event, Loss):
-            self.losses.append(event)
+            add_loss(self.losses, event)
         elif isinstance(event, Metric) and event.at_s is not None:
             curve = self.curves.setdefault(event.name, [])
             curve.append([event.at_s, event.value])
@@ -73,6 +76,17 @@ class Timed:
 
     def __exit__(self, *exc: Any) -> None:
         self._meter.seconds += time.perf_counter() - self._began
+
+
+def add_loss(losses: list[Loss], loss: Loss) -> None:
+    """Add a loss to those of a stage; beyond `MOST_LOSSES`, a last entry counts them."""
+    if len(losses) >= MOST_LOSSES:
+        counted = re.match(r"(\d+) more, up to ", losses[-1].what)
+        count = 1 + (int(counted[1]) if counted else 0)
+        loss = replace(loss, what=f"{count} more, up to {loss.what}")
+        if counted:
+            losses.pop()
+    losses.append(loss)
 
 
 def peak_memory_bytes() -> int:

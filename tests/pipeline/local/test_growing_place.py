@@ -211,3 +211,14 @@ def test_events_do_not_end_the_training_on_a_state() -> None:
     train_until({Views: "finished"})[Splats] = Places(Splats, (None, None))
     threading.Timer(0.1, sent.put, [None]).start()
     assert list(items) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leaves", [[], [3]])
+def test_a_failure_on_a_state_is_a_loss_only_if_no_later_one_holds_it(
+    short_film: Path, tmp_path: Path, leaves: list[int]
+) -> None:
+    splats = ("splat.model=scripted", f"splat.calls={tmp_path / 'splats.txt'}", "splat.passes=1")
+    splat_stage(short_film, tmp_path, "fuse.bug_at=3", f"pose.leaves={leaves}", *splats)
+    lost = [json.loads(line) for line in (tmp_path / "out/errors.jsonl").read_text().splitlines()]
+    assert [one["what"] for one in lost] == len(leaves) * ["the end of an earlier place"]

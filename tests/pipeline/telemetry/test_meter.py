@@ -8,7 +8,7 @@ import sys
 import numpy as np
 
 from pipeline.contract import Loss, Metric, Warn
-from pipeline.telemetry.meter import MOST_POINTS, Meter, meter_from_dict, meter_to_dict
+from pipeline.telemetry.meter import MOST_LOSSES, MOST_POINTS, Meter, meter_from_dict, meter_to_dict
 
 
 def test_a_meter_of_before_the_new_spelling_is_read() -> None:
@@ -48,3 +48,11 @@ def test_only_lasting_warnings_stay_for_the_next_state_of_a_place() -> None:
         meter = meter_from_dict(meter_to_dict(meter))
         meter.forget_reports()
     assert meter.warnings == ["of all"]
+
+
+def test_endless_losses_are_counted_instead_of_listed() -> None:
+    meter = Meter()
+    for number in range(MOST_LOSSES + 50):
+        meter.take(Loss(what=f"clip {number}", why="a bug"))
+    assert len(meter.losses) == MOST_LOSSES + 1
+    assert meter.losses[-1].what == f"50 more, up to clip {MOST_LOSSES + 49}"
