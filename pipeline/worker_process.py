@@ -39,8 +39,10 @@ class WorkerProcess:
     def last_line(self) -> str:
         """Return the last line that it printed, or an empty string."""
         text = os.pread(self.log, 2**20, 0).decode(errors="replace")
-        # The dump of `faulthandler` ends with a list of modules.
-        lines = text.partition("Fatal Python error")[0].strip().splitlines()
+        # The dump of a fatal error ends with a list of modules. A signal is named anyway.
+        text, _, fatal = text.partition("Fatal Python error: ")
+        reason = fatal.partition("\n")[0]
+        lines = (text + (reason if ": " in reason else "")).strip().splitlines()
         # What COLMAP logs as information is no reason for a failure.
         lines = [line for line in lines if not re.match(r"I\d{8} ", line)]
         return lines[-1] if lines else ""

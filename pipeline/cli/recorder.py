@@ -178,8 +178,10 @@ class Recorder:
         """Return whether the next part should be started."""
         if self._current is None or now < self._retry_at:
             return now >= self._retry_at
-        if self._current.clip_at < max(now - RECENT_S, self._refused_at + RECENT_S):
-            # During an outage, the current part is the first to reconnect.
+        clip_at, refused_at = self._current.clip_at, self._refused_at
+        silent = clip_at < max(now - RECENT_S, refused_at + RECENT_S)
+        if silent and now - max(clip_at, refused_at, self._began_at) < RETRY_LONGEST_S:
+            # During an outage, the current part is the first to reconnect. But it may also hang.
             return False
         split = self._schedule.split
         if split.seconds is not None:
@@ -205,6 +207,9 @@ class Recorder:
         self._next = PartProcess(folder, self._arguments)
         self._next_at = time.monotonic()
         self._running.append(self._next)
+        if self._latest and self._latest[-1].started_ns is None:
+            # Failed attempts must not displace the current part.
+            self._latest.pop()
         self._latest.append(self._next)
         for follower in self._followers:
             follower.follow(folder, source=self._source, part=folder.name)
@@ -281,8 +286,9 @@ class Recorder:
             self._back_off()
             self._warn_once(f"the next part cannot begin ({why}), so this one goes on")
         elif self._current is not None:
-            # The first time, an outage may just have begun.
-            self._waits_in_line, self._refused_at = self._refused_at > -math.inf, time.monotonic()
+            # It may be an outage, unless frames have come between two refusals.
+            self._waits_in_line = -math.inf < self._refused_at + RECENT_S < self._current.clip_at
+            self._refused_at = time.monotonic()
             if self._waits_in_line:
                 self._warn_once(
                     f"the next part cannot connect beside this one ({why}), so it begins after its "
@@ -327,7 +333,9 @@ class Recorder:
 
     def _tell_pruned(self, pruned: Pruned, why: str) -> None:
         if pruned.error:
-            self._warn(f"cannot delete {pruned.path} ({pruned.error}); --keep no longer counts it")
+            self._warn(
+                f"cannot delete all of {pruned.path} ({pruned.error}); --keep no longer counts it"
+            )
             return
         path, size, left = pruned.path, pruned.bytes, pruned.left
         rest = f"; {left} files that no run had made are still there" if left else ""
@@ -420,5 +428,5 @@ def _advising(keep: Limit | None) -> Generator[None]:
 
 def _folder_of(name: str, camera: str) -> Path:
     """Return the default folder of a camera: that of its earlier parts, or a new one."""
-    earlier = (path for path in sorted(RUNS.glob(f"{name}*")) if Recording.is_of(path, camera))
+    earlier = (path for path in sorted(RUNS.glob("*")) if Recording.is_of(path, camera))
     return next(earlier, None) or free_folder(RUNS, name)

@@ -68,10 +68,12 @@ class _CommandDisplay(TerminalDisplay):
     def for_source(self, source: Source, folder: Path) -> AbstractContextManager[ProgressListener]:
         """Return the progress bar of the source."""
         bar = super().for_source(source, folder)
-        if source.name not in self._live or is_live(folder):
-            # Only a camera can be stopped, and none is opened for the folder of an earlier run.
+        if source.name not in self._live:
+            # Only live sources can be stopped; a file's run is interrupted and resumed.
             return bar
-        return _within([*self._beside({source.name: folder}), GracefulEnd()], bar)
+        # No camera is opened for the folder of an earlier run.
+        end = nullcontext() if is_live(folder) else GracefulEnd()
+        return _within([*self._beside({source.name: folder}), end], bar)
 
     def for_all(self, folders: Mapping[str, Path]) -> AbstractContextManager[RunListener]:
         """Return the table of all sources."""

@@ -46,14 +46,16 @@ SECRET_KEY = re.compile(
 links, and common names used by cameras and servers."""
 
 IN_PATH = re.compile(
-    r"(?<=[/&;_])(passw(?:or)?d|pwd|pass|token)=(?:(?!_[a-z]+=)[^&;/?#\s'\"<>])+", re.IGNORECASE
+    r"(?<=[/&;_])(passw(?:or)?d|pwd|pass|token)=(?:(?!_[a-z]+=)[^&;\s'\"<>])+", re.IGNORECASE
 )
 """A secret in the path of a camera, as in `/user=admin_password=secret_channel=1`."""
 
 USER = re.compile(r"(?<=://)[^\s/?#'\"<>]*@")
-ODD_USER = re.compile(r"(?<=://)[^\s/?#@:'\"<>\]]*:(?!\d{0,5}(?:[\s/?#'\"<>,;.)]|$))[^\s'\"<>]*@")
+ODD_USER = re.compile(r"(?<=://)[^\s/?#@:'\"<>\[\]]*:(?!\d{0,5}(?:[\s/?#'\"<>,;.)]|$))[^\s'\"<>]*@")
 """A password that contains a slash, at which other parsers end the host: the text after the colon
 is not a port."""
+CAMERA_USER = re.compile(r"(rtsps?://)[^\s/?#\[]*:\S*@", re.IGNORECASE)
+"""The same for a camera, where it may also begin like a port: its path hardly ever has an `@`."""
 
 
 def scheme(uri: str) -> str:
@@ -71,7 +73,9 @@ def mask(uri: str) -> str:
     """Return the URL with its login and the secret values of its path and query as `***`."""
     if not scheme(uri):
         return uri
-    uri = ODD_USER.sub("***@", uri)
+    uri = _without_odd_login(uri)
+    if is_camera(uri):
+        uri = IN_PATH.sub(r"\1=***", uri)
     try:
         parts = urlsplit(uri)
     except ValueError:
@@ -81,8 +85,7 @@ def mask(uri: str) -> str:
     netloc = parts.netloc
     if "@" in netloc:
         netloc = f"***@{netloc.rpartition('@')[2]}"
-    path = IN_PATH.sub(r"\1=***", parts.path) if is_camera(uri) else parts.path
-    return urlunsplit(parts._replace(netloc=netloc, path=path, query=_masked_query(parts.query)))
+    return urlunsplit(parts._replace(netloc=netloc, query=_masked_query(parts.query)))
 
 
 def secret_in(uri: str) -> str | None:
@@ -93,9 +96,9 @@ def secret_in(uri: str) -> str | None:
         parts = urlsplit(uri)
     except ValueError:
         return "a login" if "@" in uri else None
-    if "@" in parts.netloc or ODD_USER.search(uri):
+    if "@" in parts.netloc or _without_odd_login(uri) != uri:
         return "a login"
-    if is_camera(uri) and (found := IN_PATH.search(parts.path)):
+    if is_camera(uri) and (found := IN_PATH.search(uri)):
         return f"'{found[1]}'"
     for pair in re.split("[&;]", parts.query):
         name, given, _ = pair.partition("=")
@@ -108,7 +111,7 @@ def masked(text: str) -> str:
     """Return a text without the logins and secrets of the URLs in it."""
     if "://" not in text:
         return text
-    text = IN_PATH.sub(r"\1=***", USER.sub("***@", ODD_USER.sub("***@", text)))
+    text = IN_PATH.sub(r"\1=***", USER.sub("***@", _without_odd_login(text)))
     return re.sub(r"(?<=[?&;])([\w.~%-]+)=([^&;#\s'\"<>]+)", _masked_pair, text)
 
 
@@ -126,6 +129,10 @@ def scrub(text: str, uri: str = "", shown: str = "") -> str:
     line = masked(line)
     line = "".join(c if c.isprintable() else repr(c)[1:-1] for c in line)
     return line if len(line) <= 300 else line[:297] + "..."
+
+
+def _without_odd_login(text: str) -> str:
+    return ODD_USER.sub("***@", CAMERA_USER.sub(r"\1***@", text))
 
 
 def _masked_query(query: str) -> str:

@@ -29,6 +29,7 @@ from pathlib import Path
 from pipeline.atomic import creating, write_text
 from pipeline.contract.recording import NEWEST
 from pipeline.errors import DiskFull, OutputError
+from pipeline.sources import mask
 from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
 
 __all__ = ["LATEST", "Limit", "Pruned", "Recording", "disk_bytes"]
@@ -112,7 +113,8 @@ class Recording:
             return
         try:
             tree = json.loads(self._file.read_text(encoding="utf-8"))
-            camera, self._parts = tree["camera"], dict(tree["parts"])
+            # Earlier versions masked fewer secrets.
+            camera, self._parts = mask(tree["camera"]), dict(tree["parts"])
         except (OSError, ValueError, TypeError, KeyError) as error:
             raise OutputError(f"{self._file} is damaged ({error}); choose another --out") from None
         if any(Path(name).name != name or name.startswith(".") for name in self._parts):
@@ -137,7 +139,7 @@ class Recording:
         """Return whether a folder holds the parts of this camera."""
         try:
             text = (path / STATE / RECORDING).read_text(encoding="utf-8")
-            return json.loads(text)["camera"] == camera
+            return mask(json.loads(text)["camera"]) == camera
         except (OSError, ValueError, TypeError, KeyError):
             return False
 
@@ -161,7 +163,10 @@ class Recording:
 
     def end_part(self, part: Path) -> None:
         """Record what the process of a part has left: nothing else in it is ever deleted."""
-        if part.name in self._parts and part.is_dir():
+        if part.name not in self._parts:
+            return
+        # An attempt that found no camera leaves no folder.
+        with suppress(OSError):
             self._parts[part.name] = _entries(part)
             self._sizes.pop(part.name, None)
             self._save_if_possible()
@@ -256,18 +261,18 @@ class Recording:
         # A later `--resume` may have added some.
         manifest = RunFolder(path).manifest() or {}
         made |= {Path(artifact["path"]).parts[0] for artifact in manifest.get("artifacts", ())}
-        # Without it the part is incomplete, in case this is interrupted.
-        try:
-            for entry in (MANIFEST, *sorted(made - {MANIFEST, STATE}), STATE):
-                if entry in made:
-                    remove(path / entry)
-            pruned = Pruned(path, size, len(_entries(path)) if path.is_dir() else 0)
-        except OSError as error:
-            pruned = Pruned(path, size, 0, error=error.strerror or type(error).__name__)
+        why = ""
+        # Without its manifest the part is incomplete, in case this is interrupted.
+        for entry in sorted(made, key=lambda entry: (entry != MANIFEST, entry == STATE, entry)):
+            try:
+                remove(path / entry)
+            except OSError as error:
+                why = error.strerror or type(error).__name__
+        left = len(_entries(path)) if path.is_dir() and not why else 0
         del self._parts[name]
         self._sizes.pop(name, None)
         self._save_if_possible()
-        return pruned
+        return Pruned(path, size, left, error=why)
 
 
 def disk_bytes(path: Path) -> int:

@@ -188,10 +188,13 @@ def test_a_part_goes_on_until_an_outage_is_over(stage, down_s: float) -> None:
     first.started_ns = 1
     yard.after(0)
     first.clip_at = yard.clock.now + down_s
-    for attempt in yard.after(3600)[1:]:
-        attempt.fail(3, "cannot read it: nothing listens there")
-    for _ in range(100):
-        assert len(yard.after(1)) == (1 if down_s < 3595 else 2)
+    yard.after(3600)
+    for _ in range(610):
+        for attempt in Part.made[1:]:
+            attempt.fail(3, "cannot read it: nothing listens there")
+        yard.after(1)
+    assert 10 <= len(Part.made) <= 12, "every minute, in case the part hangs"
+    assert first in yard.recorder._latest, "its events are compared with those of the next"
     first.clip_at = yard.clock.now
     assert yard.after(0)[-1].begun
     assert Part.made[-1] is not first
@@ -242,7 +245,9 @@ def test_a_part_that_cannot_be_deleted_is_passed_over(
         patch.setattr("pipeline.storage.recording.remove", denied)
         yard.after(0)
         yard.after(20)
-    assert yard.said == [f"cannot delete {old} (Permission denied); --keep no longer counts it"]
+    assert yard.said == [
+        f"cannot delete all of {old} (Permission denied); --keep no longer counts it"
+    ]
 
 
 def test_a_crash_costs_one_part_and_many_are_not_made_in_a_row(stage) -> None:

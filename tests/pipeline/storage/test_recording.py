@@ -161,6 +161,15 @@ def test_a_folder_whose_parts_were_moved_away_can_be_used_again(tmp_path: Path) 
     Recording(tmp_path / "yard", CAMERA).close()
 
 
+def test_a_secret_that_an_earlier_version_has_saved_is_masked(tmp_path: Path) -> None:
+    first = Recording(tmp_path / "yard", "rtsp://gate/user=me&password=secret")
+    make(first)
+    first.close()
+    camera = "rtsp://gate/user=me&password=***"
+    assert Recording.is_of(first.path, camera)
+    Recording(first.path, camera).close()
+
+
 def test_the_link_leads_to_the_newest(yard: Recording) -> None:
     for part in (make(yard), make(yard)):
         assert yard.point_to(part)

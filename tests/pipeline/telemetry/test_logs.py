@@ -105,7 +105,7 @@ def test_only_known_ids_are_bound():
         ("rtsp://admin@cam:554/1", "rtsp://***@cam:554/1"),
         ("rtsp://u:p@ss@cam/1", "rtsp://***@cam/1"),
         ("rtsp://u:pa/ss@cam/1", "rtsp://***@cam/1"),
-        ("rtsp://u:12345/x@cam/1", "rtsp://u:12345/x@cam/1"),
+        ("rtsp://u:12345/x@cam/1", "rtsp://***@cam/1"),
         ("rtsp://:secret@cam/1", "rtsp://***@cam/1"),
         ("s3://key:secret@bucket/a and ftp://c:d@e", "s3://***@bucket/a and ftp://***@e"),
         ("[tcp @ 0x5] rtsp://u:p@[::1]:554/a?b=c", "[tcp @ 0x5] rtsp://***@[::1]:554/a?b=c"),
