@@ -46,16 +46,23 @@ SECRET_KEY = re.compile(
 links, and common names used by cameras and servers."""
 
 IN_PATH = re.compile(
-    r"(?<=[/&;_])(passw(?:or)?d|pwd|pass|token)=(?:(?!_[a-z]+=)[^&;\s'\"<>])+", re.IGNORECASE
+    r"(?<=[/&;_])(passw(?:or)?d|pwd|pass|token)="
+    # Only before another pair may the value contain a slash.
+    r"(?:[^&;?\s'\"<>]+?(?=&|_[a-z]+=)|[^&;/?\s'\"<>]+)",
+    re.IGNORECASE,
 )
 """A secret in the path of a camera, as in `/user=admin_password=secret_channel=1`."""
 
 USER = re.compile(r"(?<=://)[^\s/?#'\"<>]*@")
-ODD_USER = re.compile(r"(?<=://)[^\s/?#@:'\"<>\[\]]*:(?!\d{0,5}(?:[\s/?#'\"<>,;.)]|$))[^\s'\"<>]*@")
+ODD_USER = re.compile(
+    r"(?<=://)(?![^\s/?#]*@)[^\s/?#@:'\"<>\[\]]*:(?!\d{0,5}(?:[\s/?#'\"<>,;.)]|$))[^\s'\"<>]*@"
+)
 """A password that contains a slash, at which other parsers end the host: the text after the colon
 is not a port."""
-CAMERA_USER = re.compile(r"(rtsps?://)[^\s/?#\[]*:\S*@", re.IGNORECASE)
-"""The same for a camera, where it may also begin like a port: its path hardly ever has an `@`."""
+CAMERA_USER = re.compile(
+    r"(rtsps?://)[^\s/?#\[]*?:(?!\d{1,5}[/?][^\s@]*=)[^\s@]*@(?:[^\s@=]*@)*", re.IGNORECASE
+)
+"""The same for a camera, also if it begins like a port: its path only has an `@` in a value."""
 
 
 def scheme(uri: str) -> str:
