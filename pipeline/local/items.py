@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any
 
 from pipeline.chain import PARTS
@@ -42,14 +43,15 @@ class MissedStates:
     """
 
     def __init__(self, *, counts: bool) -> None:
-        self._counts, self._why = counts, ""
+        self._counts = counts
+        self._failure = Loss(what="", why="the stage could not be started again")
         self._index: list[int] = []
         self.losses: list[Loss] = []
 
-    def note(self, item: Messages, why: str = "") -> None:
-        """Note that a state was missed; without a reason, for that of the one before."""
+    def note(self, item: Messages, failure: Loss | None = None) -> None:
+        """Note that a state was missed; without a failure, because of the one before."""
         if self._counts and isinstance(views := item.get(Views), Views):
-            self._index, self._why = views.index.tolist(), why or self._why
+            self._index, self._failure = views.index.tolist(), failure or self._failure
 
     def before(self, item: Messages) -> Loss | None:
         """Return the loss if the state before an item was missed, and this one lacks its views."""
@@ -61,7 +63,7 @@ class MissedStates:
             return None
         if keeps_beginning(missed, views.index.tolist(), views.dropped_before):
             return None
-        add_loss(self.losses, loss := Loss(what="the end of an earlier place", why=self._why))
+        add_loss(self.losses, loss := replace(self._failure, what="the end of an earlier place"))
         return loss
 
 

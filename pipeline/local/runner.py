@@ -567,7 +567,7 @@ class _StageRunner:
             what = f"clip {where}" if verdict.costs == "clip" else planned.makes_shown
             add_loss(planned.meter.losses, Loss(what=what, why=verdict.why, detail=verdict.detail))
             if self._growing:
-                self._missed.note(item, verdict.why)
+                self._missed.note(item, planned.meter.losses[-1])
                 self._start_later(verdict.why)
                 return
             self._runner.warnings.take(planned.name, planned.meter.losses[-1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pipeline.contract import Loss
 from pipeline.scheduling.tasks import StageState, StreamInfo, Task, WorkItem
 from pipeline.worker import MessageRef
 
@@ -47,8 +48,8 @@ class PlaceCutShort:
 
     stream: StreamInfo
     stage: StageState
-    why: str = ""
-    """Why the stage failed on it; empty if it was lost."""
+    failure: Loss | None = None
+    """How the stage failed on it; None if it was lost."""
 
 
 Decision = Ready | Release | Restart | Skipped | PlaceCutShort

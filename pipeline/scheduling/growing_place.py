@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 
 from pipeline.chain import PARTS, sections
 from pipeline.config import BEHIND_S, BEHIND_WARNING
+from pipeline.contract import Loss
 from pipeline.contract.places import keeps_beginning
 from pipeline.scheduling.decisions import Decision, PlaceCutShort, Ready, Release
 from pipeline.scheduling.tasks import Outputs, StageState, StreamInfo, Task, WorkItem
@@ -60,7 +61,7 @@ class _Part:
     left: deque[StageState] = field(default_factory=deque[StageState])
     """Stages that have not received this state."""
     task: Task | None = None
-    missed: tuple[StageState, tuple[int, ...], str] | None = None
+    missed: tuple[StageState, tuple[int, ...], Loss | None] | None = None
     """Stage for which the last state was lost, and its `_State.index`."""
     repeats: bool = False
     """Whether this state passes through the stages again, unless another one waits by then."""
@@ -146,16 +147,16 @@ class GrowingPlace:
             part.state.index = outcome.index or part.state.index
             part.seconds += seconds
 
-    def missed(self, task: Task, why: str = "") -> None:
+    def missed(self, task: Task, failure: Loss | None = None) -> None:
         """Note that a stage made nothing of a state; a loss, unless the next one holds it."""
         part = self._part_of(task)
         if part is None or part is self._splats:
             return
-        if part.state.archived:
-            self._decisions.append(PlaceCutShort(self.info, task.stage, why))
+        if part.state.archived and failure is None:
+            self._decisions.append(PlaceCutShort(self.info, task.stage))
         elif part in self._reconstruction[1:]:
             # The poses report what they miss.
-            part.missed = task.stage, part.state.index, why
+            part.missed = task.stage, part.state.index, failure
 
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
@@ -248,9 +249,9 @@ class GrowingPlace:
     def _check_missed(self, part: _Part) -> None:
         """Report a lost state unless the one that a part begins continues it."""
         if part.missed is not None:
-            (stage, index, why), part.missed = part.missed, None
+            (stage, index, failure), part.missed = part.missed, None
             if not keeps_beginning(index, part.state.index):
-                self._decisions.append(PlaceCutShort(self.info, stage, why))
+                self._decisions.append(PlaceCutShort(self.info, stage, failure))
 
     def _offer(self, part: _Part, stage: StageState) -> None:
         taken = None if stage.stopped else stage.planned.link.ports.take(part.state.messages)

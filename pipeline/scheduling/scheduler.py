@@ -215,7 +215,7 @@ class Scheduler:
                     hooks.on_skipped(decision.stage, decision.item)
                 case PlaceCutShort():
                     stream = self._workers.stream_of(decision.stream)
-                    self._stage_failures.place_cut_short(stream, decision.stage, decision.why)
+                    self._stage_failures.place_cut_short(stream, decision.stage, decision.failure)
                 case Restart():
                     stream = self._workers.stream_of(decision.stream)
                     if not stream.ended:

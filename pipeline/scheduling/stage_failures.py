@@ -67,10 +67,11 @@ class StageFailures:
         log.warning("%s: %s; %s continues with the next one", task.where, LOST, task.stage.name)
         stream.dataflow.grown(task, None)
 
-    def place_cut_short(self, stream: Stream, stage: StageState, why: str = "") -> None:
-        """Report that such a state, or one that failed for a reason, was the last of its place."""
+    def place_cut_short(self, stream: Stream, stage: StageState, failure: Loss | None) -> None:
+        """Report that such a state, or one on which a stage failed, was the last of its place."""
         stage.planned.tainted = True
-        stage.lost.append(Loss(what="the end of an earlier place", why=why or LOST))
+        why, detail = (LOST, "") if failure is None else (failure.why, failure.detail)
+        stage.lost.append(Loss(what="the end of an earlier place", why=why, detail=detail))
         stream.hooks.on_reported(stage.name, stage.lost[-1])
 
     def failed(
@@ -113,7 +114,7 @@ class StageFailures:
         for worker in list(pool.workers):
             if pool.kind == "place" and worker.state == "ready" and not worker.tasks:
                 self._workers.stop(worker)
-        stream.dataflow.growing.missed(task, verdict.why)
+        stream.dataflow.growing.missed(task, loss)
         stream.dataflow.grown(task, {})
 
     def _failed_beside(self, stream: Stream, task: Task, failure: Failure) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+import yaml
 
 from pipeline.api import Run
 
@@ -32,9 +34,8 @@ AT_EDGE_S = 0.4
 """An object that is there so soon after the start of a shot did not enter it."""
 ENTERS_S = 1.0
 """How long entering and leaving last."""
-LONG_S, CONTINUED_S = 30.0, 2.0
-"""Length from which a track may have been ended by `track.longest_s`, and the time within which
-another of its label then continues it."""
+CONTINUED_S = 2.0
+"""Time within which a track of its label continues one that `track.longest_s` has ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,22 +75,34 @@ def happenings(run: Run) -> list[Happening]:
             start_s, end_s, row["label"], frozenset(words), row["score"] or 0.5, row["track"]
         )
         found.append(one)
-    tracks = [one for one in found if one.track is not None]
-    long = [one for one in tracks if one.end_s - one.start_s >= LONG_S]
-    links = [
-        (one, other)
-        for one in long
-        for other in tracks
-        if one.label == other.label and 0 <= other.start_s - one.end_s <= CONTINUED_S
-    ]
-    no_events = {(one, "leaves") for one, _ in links} | {(other, "enters") for _, other in links}
+    tracks = sorted((one for one in found if one.track is not None), key=lambda one: one.start_s)
+    longest_s = _longest_track_s(run)
+    divided = [one for one in tracks if one.end_s - one.start_s >= longest_s - CONTINUED_S]
+    no_events: set[tuple[Happening, str]] = set()
+    for one in divided:
+        following = tracks[bisect_left(tracks, one.end_s, key=lambda other: other.start_s) :]
+        for other in following:
+            if other.start_s > one.end_s + CONTINUED_S:
+                break
+            if other.label == one.label and (other, "enters") not in no_events:
+                no_events |= {(one, "leaves"), (other, "enters")}
+                break
     if not run.finished:
-        # The last shot has no event yet, and neither has the track that continues a long one.
+        # The last shot has no event yet, and neither has the track that continues a divided one.
         cuts.append((max((end for _, end in cuts), default=0.0), np.inf))
-        no_events |= {(one, "leaves") for one in long if one.end_s > cuts[-1][0]}
+        no_events |= {(one, "leaves") for one in divided if one.end_s > cuts[-1][0]}
     for one in tracks:
         found += _comings_and_goings(one, cuts, no_events)
     return found + _at_rest(run)
+
+
+def _longest_track_s(run: Run) -> float:
+    """Return the `track.longest_s` of a run; infinite if it has none."""
+    try:
+        config = yaml.safe_load((run.folder / "config.yaml").read_bytes())
+        return float(config["track"]["longest_s"])
+    except (OSError, yaml.YAMLError, KeyError, TypeError, ValueError):
+        return np.inf
 
 
 def _at_rest(run: Run) -> list[Happening]:

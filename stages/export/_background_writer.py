@@ -38,6 +38,9 @@ class BackgroundWriter:
         self._thread = ThreadPoolExecutor(1, artifact.path)
         self._pending: Future[None] | None = None
         self._latest = deque[Write](maxlen=1)
+        self._lock = threading.Lock()
+        self._idle = True
+        """Whether the thread has found nothing more to write."""
         self._written, self._hurry = threading.Event(), threading.Event()
 
     def renew(self, prepare: Callable[[], Write]) -> None:
@@ -48,9 +51,11 @@ class BackgroundWriter:
         Raises:
             OutputError: The previous write failed.
         """
-        self._latest.append(prepare())
+        with self._lock:
+            self._latest.append(prepare())
+            idle, self._idle = self._idle, False
         self._report()
-        if self._pending is None or self._pending.done():
+        if idle or self._pending is None or self._pending.done():
             if self._pending is not None:
                 self._pending.result()
             self._pending = self._thread.submit(self._catch_up)
@@ -79,7 +84,11 @@ class BackgroundWriter:
         self._thread.shutdown()
 
     def _catch_up(self) -> None:
-        while self._latest:
+        while True:
+            with self._lock:
+                self._idle = not self._latest
+                if self._idle:
+                    return
             if not self._renewal.due and self._hurry.wait(self._renewal.remaining_s):
                 return
             self._replace(self._latest.pop())

@@ -31,8 +31,8 @@ STEEPEST = 4.0
 """Largest gradient that may be shading, gray levels per pixel."""
 DARK = 16
 """Gray level up to which a pixel counts as dark."""
-LIT = 2 * DARK
-"""Gray level above which a black region is none any more."""
+LIT, LIT_SHARE = 2 * DARK, 0.3
+"""Gray level and share of its pixels above which a black region is lit; subtitles cover less."""
 ALWAYS = 0.97
 """Minimum share of the steps in which a pixel of a black region is dark."""
 AGREED = 0.7
@@ -124,19 +124,22 @@ class Evidence:
         """Pixels that were dark in nearly all steps, bool [h, w]."""
         return self.dark >= ALWAYS * max(self.count, 1)
 
-    def without_lit(self, mask: Array, black: Array, image: Array) -> Array:
-        """Return a mask without its mostly black regions that are lit now; forget their darkness.
+    def without_lit(self, mask: Array, black: Array, images: Array) -> Array:
+        """Return a mask without black regions that are lit now, and forget their darkness.
+
+        What is still black stays, such as a bar above the sky.
 
         Args:
             mask: bool [h, w].
             black: Its pixels that were black, bool [h, w].
-            image: The newest frame, uint8 [H, W, 3].
+            images: A clip, uint8 [T, H, W, 3]; a flash in one frame does not count.
         """
-        small = cv2.resize(image, mask.shape[::-1], interpolation=cv2.INTER_NEAREST)
-        lit = black & (cv2.cvtColor(small, cv2.COLOR_RGB2GRAY) > LIT)
+        size = mask.shape[::-1]
+        ends = (cv2.resize(images[t], size, interpolation=cv2.INTER_NEAREST) for t in (0, -1))
+        gray = np.minimum(*(cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in ends))
         count, region = cv2.connectedComponents(mask.astype(np.uint8))
-        mostly = 2 * np.bincount(region[lit], minlength=count) > np.bincount(region.ravel())
-        gone = mask & mostly[region]
+        lit = np.bincount(region[black & (gray > LIT)], minlength=count)
+        gone = mask & (lit > LIT_SHARE * np.bincount(region.ravel()))[region] & (gray > DARK)
         if not gone.any():
             return mask
         self.dark = np.where(gone, np.float32(0), self.dark)

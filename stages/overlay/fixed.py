@@ -104,7 +104,7 @@ class Model(Stage[Config]):
             self._mask = np.zeros_like(self._mask)
         if (self._black & self._mask).any():
             # A night sky above a lit street looks like a bar, until dawn.
-            self._mask = evidence.without_lit(self._mask, self._black, frames.images[-1])
+            self._mask = evidence.without_lit(self._mask, self._black, frames.images)
         return Overlay(clip=frames.clip, mask=self._enlarged(width, height, frames.invalid))
 
     def snapshot(self) -> dict[str, Any]:

@@ -23,10 +23,11 @@ def test_a_failure_on_a_state_is_a_loss_only_if_no_later_one_holds_it(
     leaves: list[int], tmp_path: Path
 ) -> None:
     source, faults = film(tmp_path, frames=21, camera=True), Faults(slow={"sample/scripted": 5.0})
-    words = (*GROWING, "fuse.bug_at=4", f"pose.leaves={leaves}")
+    words = (*GROWING, "fuse.bug_at=4", "pose.archived=[4]", f"pose.leaves={leaves}")
     FaultyRun([source], tmp_path / "out", faults, *words, live=True).go()
     text = (tmp_path / "out/film/errors.jsonl").read_text()
     assert text.count("the end of an earlier place") == text.count("\n") == len(leaves)
+    assert ("Traceback" in text) == bool(leaves)
 
 
 def test_the_losses_of_a_camera_are_listed_while_it_runs(

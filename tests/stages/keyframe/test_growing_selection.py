@@ -239,4 +239,7 @@ def test_views_that_cannot_be_tracked_are_kept_unless_they_are_noise(kind: str) 
 
 def test_with_few_keyframes_the_frames_of_a_long_way_are_released() -> None:
     selection = GrowingSelection(step=STEP, spacing_s=0, first=24, drops=True)
-    assert len(selection.take(walk(np.arange(0, 8, 0.04)), most=16)) < 5
+    frames = list[CandidateFrame]()
+    for frame in walk(np.arange(0, 8, 0.04)):
+        frames = selection.take([*frames, frame], most=16)
+    assert len(frames) < 5

@@ -117,15 +117,17 @@ def test_a_pan_along_a_level_horizon_leaves_the_sky() -> None:
     assert not masked(film).any()
 
 
-def test_a_night_sky_is_released_by_day() -> None:
-    """The camera rests by then."""
+def test_a_night_sky_is_released_by_day_but_not_by_a_flash() -> None:
+    """The camera rests by then. A bar above the sky stays."""
     street = texture(180, 500, 1)
     pan = np.stack([street[:, 5 * n : 5 * n + 320] for n in range(31)])
-    day = np.repeat(pan[-1:], 15, axis=0)
-    pan[:, :70] = 5
+    film = np.concatenate([pan, np.repeat(pan[-1:], 60, axis=0)])
+    film[:65, :70] = film[:, :15] = 5
+    film[45] = 255
     stage = opened("overlay", "fixed")
-    found = [stage.process(*clip).mask for clip in clips(np.concatenate([pan, day]))]
-    assert [mask is not None for mask in found[1:]] == [True, False]
+    found = [mask_of([stage.process(*clip)], film) for clip in clips(film)]
+    assert [mask[25:60].mean() > 0.5 for mask in found[1:]] == [True, True, True, True, False]
+    assert found[-1][:15].all()
 
 
 def test_a_logo_outlasts_a_cut_and_bars_that_end_do_not() -> None:
