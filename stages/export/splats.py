@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from pipeline.contract import Options, Splats, Stage, Views
-from pipeline.contract.places import MOST_PLACES, folder_of_place
 from stages._formats.gaussian_encoding import writable
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.gaussian_ply_writer import write_gaussian_ply
@@ -28,31 +27,20 @@ class Model(Stage[Config]):
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)
-        self._grew = False
-        """Whether splats of a growing place have arrived."""
-        self._finished: set[Path | None] = set()
-        """Folders of the places whose last training has ended."""
+        self._growing = False
+        """Whether the last splats that arrived are those of a growing place."""
 
     def process(self, splats: Splats, views: Views | None = None) -> None:
         """Write the scene, unless the camera has left its place while it was trained."""
         kept = writable(self, splats, FILE)
         publish_splats(self, FILE, views, lambda path: write_gaussian_ply(path, kept))
-        if views is not None and views.growing:
-            self._grew = True
-        else:
-            self._finished.add(self.context.folder)
+        self._growing = views is not None and views.growing
 
     def finish(self) -> None:
-        """Warn of grown splats that those of a finished place have not replaced."""
-        root = self.context.folder
-        if not self._grew or root is None:
-            return
-        for folder in (root / folder_of_place(number) for number in range(MOST_PLACES)):
-            if folder not in self._finished and (folder / FILE).is_file():
-                name = (folder / FILE).relative_to(root).as_posix()
-                self.warn(
-                    f"{name} is as it had grown while the camera ran, without the last training"
-                )
+        """Warn if the splats of the finished place have not replaced those."""
+        folder = self.context.folder
+        if self._growing and folder is not None and (folder / FILE).is_file():
+            self.warn(f"{FILE} is as it had grown while the camera ran, without the last training")
 
     def read(self, folder: Path) -> Splats:
         """Read `splats.ply` of a run folder; it does not contain the cameras."""

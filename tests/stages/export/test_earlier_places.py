@@ -137,9 +137,10 @@ def test_each_of_several_finished_places_keeps_its_grown_splats(run):
     assert (held(run)[3], held(run / "places" / "1")[3]) == (0, 10)
     after = read_splats(run / "splats.ply")
     assert after.means == pytest.approx(2.5 * before.means @ TURN.T + SHIFT, abs=1e-4)
+    # Another instance of the exporter writes the splats of each further place.
+    train(run / "places" / "1", HALL, growing=False)
     states = [(views_of(KITCHEN, growing=one), before) for one in (True, False)]
-    (warning,) = results.export("splats", run, states).warnings
-    assert warning.startswith("places/1/splats.ply is as it had grown")
+    assert not results.export("splats", run, states).warnings
 
 
 def test_other_formats_and_objects_stay_with_their_place(tmp_path):
