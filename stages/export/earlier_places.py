@@ -90,6 +90,7 @@ class Model(Stage[Config]):
         earlier = {other: keyframes_in(other) for other in earlier_places(root)}
         continued = partial(keeps_beginning, now=index, dropped_before=views.dropped_before)
         again = [other for other, some in earlier.items() if continued(some)]
+        finished = None if views.growing else Stretch.of(views, points)
         with disk_errors(folder):
             if here and not continued(here) and here not in earlier.values():
                 _keep(folder, root)
@@ -99,22 +100,22 @@ class Model(Stage[Config]):
             if here and views.growing and max(index) < max(here) and continued(here):
                 # Its splats have been trained on views that were wrong.
                 _remove(folder, *ALL_SPLATS)
-            if here and not views.growing:
-                _leave_world(folder, root, Stretch.of(views, points))
-            if views.growing and again:
+            if finished is not None:
+                if here:
+                    _leave_world(folder, root, finished)
+                largest_first = sorted(again, key=lambda other: -len(earlier[other]))
+                _inherit_splats(largest_first, folder, finished)
+            elif again:
                 # Joined places are in the world of the one that began first.
                 first = min(again, key=lambda other: min(earlier[other]))
                 if not here or min(earlier[first]) < min(here):
                     _bring_back(first, folder)
-            if not views.growing:
-                largest_first = sorted(again, key=lambda other: -len(earlier[other]))
-                _inherit_splats(largest_first, folder, Stretch.of(views, points))
             if views.growing or points is not None:
                 for other in again:
                     remove_folder(other)
             self._prune(root)
-        if not views.growing:
-            self._join(Stretch.of(views, points), root)
+        if finished is not None:
+            self._join(finished, root)
 
     def finish(self) -> None:
         """Join and list the places that no finished one has replaced."""

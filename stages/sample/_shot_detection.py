@@ -32,9 +32,9 @@ __all__ = [
 Gray = npt.NDArray[np.uint8]
 
 THUMBNAIL_WIDTH_PX = 160
+"""Width at which motion and cuts are measured: DIS takes 0.15 ms per pair."""
 LOWEST_PX = 32
 """Smallest height of a thumbnail: at this width, OpenCV's DIS crashes with lower ones."""
-"""Width at which motion and cuts are measured: DIS takes 0.15 ms per pair."""
 
 # Measured on 22 real clips (previews 160 px wide, gray levels): at true cuts the change is 43-72
 # and the correlation after motion compensation is at most .35 (.51 if the histogram changes by

@@ -277,10 +277,8 @@ class GrowingModels(PlaceMapper):
         self._readouts.restore(state["readouts"])
         self._lenses.restore(state["lenses"])
         *attempts, tried = state["tried"]
-        self._attempts, self._tried_join_at = (
-            Attempts(*attempts),
-            max([0, *now[: tried + 1].tolist()]),
-        )
+        self._attempts = Attempts(*attempts)
+        self._tried_join_at = max([0, *now[: tried + 1].tolist()])
         some = select(keyframes, np.isin(keyframes.index, self.index))
         if not left.all():
             self._readouts.forget(some)
