@@ -76,6 +76,10 @@ def _search(options: argparse.Namespace, console: Console) -> int:
         near=_point(options.near) if options.near else None,
         within=options.within,
     )
+    if not options.start_s < options.end_s:
+        raise UsageError(
+            f"--from must be before --to, got {options.start_s:g} and {options.end_s:g}"
+        )
     if options.limit < 1:
         raise UsageError(f"--limit must be at least 1, got {options.limit}")
     answer = search(find_runs(folders, or_running=True), question, filters, limit=options.limit)

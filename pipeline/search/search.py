@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -42,9 +42,9 @@ class Filters:
     threshold: float = 0.5
     """Least score."""
     start_s: float = 0.0
-    """Earliest start, seconds of the source."""
+    """Start of the time searched, seconds of the source; longer moments are cut to it."""
     end_s: float = float("inf")
-    """Latest end."""
+    """End of the time searched."""
     event: str = ""
     """Only while an event with this label goes on."""
     track: int | None = None
@@ -219,7 +219,18 @@ def _search_run(
         found = _together(by_sight, happened) if sighted and known else by_sight
         if not sighted:
             found = _of_events(run, happened, tracks)
-    return [moment for moment in found if events.admits(moment, filters)]
+    return [moment for moment in _cut(found, filters) if events.admits(moment, filters)]
+
+
+def _cut(found: list[Moment], filters: Filters) -> Iterator[Moment]:
+    """Yield the parts of moments that lie in the time searched."""
+    for moment in found:
+        start_s, end_s = max(moment.start_s, filters.start_s), min(moment.end_s, filters.end_s)
+        if (start_s, end_s) == (moment.start_s, moment.end_s):
+            yield moment
+        elif start_s < end_s:
+            frame_s = (start_s + end_s) / 2 if moment.frame is None else moment.frame_s
+            yield replace(moment, start_s=start_s, end_s=end_s, frame_s=frame_s)
 
 
 def _model_of(run: Run) -> tuple[str, str] | None:
@@ -241,10 +252,11 @@ def _by_sight(
     """Return the moments whose frames match."""
     scores = encoder.scores(rows, query)
     points = _points(rows, scores)
-    sure = scores >= filters.threshold
+    during = (rows.end_ns / 1e9 >= filters.start_s) & (rows.start_ns / 1e9 <= filters.end_s)
+    sure = during & (scores >= filters.threshold)
     chosen = _apart(rows, scores, np.flatnonzero(sure))
     if len(chosen):
-        faint = np.flatnonzero((scores >= FAINT * filters.threshold) & ~sure)
+        faint = np.flatnonzero(during & (scores >= FAINT * filters.threshold) & ~sure)
         # In the order of the frames, since each is projected once.
         best = np.sort(faint[np.argsort(-scores[faint], kind="stable")][:MOST_LOCATED])
         chosen = np.concatenate([chosen, best])
@@ -399,9 +411,7 @@ class _Events:
         return happenings(self._run)
 
     def admits(self, moment: Moment, filters: Filters) -> bool:
-        """Return whether a moment passes the filters."""
-        if moment.start_s < filters.start_s or moment.end_s > filters.end_s:
-            return False
+        """Return whether a moment passes the filters of position, event and track."""
         if filters.near is not None:
             if moment.position is None:
                 return False

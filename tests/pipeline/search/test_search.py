@@ -178,7 +178,12 @@ def test_filters(searched: Searched) -> None:
     everything = search(folder, question).moments
     late = search(folder, question, Filters(start_s=4)).moments
     assert late
-    assert len(late) < len(everything)
+    assert all(moment.start_s >= 4 and moment.frame_s >= 4 for moment in late)
+    # What is seen for longer than the time searched is found in it.
+    longest = max(everything, key=lambda moment: moment.end_s - moment.start_s)
+    start_s, end_s = longest.start_s + 0.3, longest.end_s - 0.3
+    (part,) = search(folder, question, Filters(start_s=start_s, end_s=end_s)).moments
+    assert start_s <= part.start_s <= part.frame_s <= part.end_s <= end_s
     x, y, z = everything[0].position or (0, 0, 0)
     near = Filters(near=(x, y, z), within=0.05)
     assert search(folder, question, near).moments
