@@ -28,6 +28,19 @@ class Observation:
     object_id: int = 0
     """Object number within the clip, from 1, if the model tracks objects itself."""
 
+    def snapshot(self) -> dict[str, Any]:
+        """Return the observation as plain data."""
+        state = {name: getattr(self, name) for name in ("box", "label", "score", "object_id")}
+        if self.mask is None:
+            return state
+        return {**state, "mask": packed(self.mask), "shape": list(self.mask.shape)}
+
+    @classmethod
+    def restored(cls, state: dict[str, Any]) -> Observation:
+        """Restore an observation from a snapshot."""
+        mask = unpacked(state["mask"], *state["shape"]) if "mask" in state else None
+        return cls(state["box"], state["label"], state["score"], mask, state["object_id"])
+
 
 @dataclass(kw_only=True, slots=True, eq=False)
 class ObjectTrack:
@@ -98,6 +111,7 @@ class ObjectTrack:
     def snapshot(self) -> dict[str, Any]:
         """Return the track as plain data."""
         names = ("label", "first_ns", "last_ns", "first_box", "box", "score", "times", "number")
+        names += ("object_id",)
         state: dict[str, Any] = {name: getattr(self, name) for name in names}
         state |= {"shape": list(self.shape), "speed": list(self.speed)}
         state |= {"frames": np.array(self.frames, np.int64), "boxes": np.stack(self.boxes)}

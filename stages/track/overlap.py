@@ -7,7 +7,7 @@ they are known, else of the boxes.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, NamedTuple
 
 import numpy as np
 from pydantic import Field
@@ -37,11 +37,19 @@ class Config(Options):
     )
 
 
+class _Frame(NamedTuple):
+    """Number and time (ns) of a frame, and what was detected in it."""
+
+    number: int
+    now: int
+    observations: list[Observation]
+
+
 class Model(Stage[Config]):
     """Assigns track numbers to the objects of a stream; a track is returned once it has ended."""
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 4
 
     def open(self, context: Context) -> None:
         """Start without tracks."""
@@ -52,38 +60,43 @@ class Model(Stage[Config]):
         self._shot = -1
         self._last_index = -1
         self._model = ""
+        self._held: _Frame | None = None
+        """Last frame of the last clip. If the next clip has it too, the masks there are better,
+        since it starts a pair of frames."""
 
     def process(self, frames: Frames, masks: Masks) -> Tracks | None:
         """Track the objects of a clip; return the tracks that have ended."""
         self._model = masks.model
-        finished: list[ObjectTrack] = []
+        if self._held is not None and self._held.number in frames.index[:-1]:
+            self._held = None
+        finished = self._take_held()
         if frames.shot != self._shot:
-            finished, self._tracks = self._tracks, []
+            finished, self._tracks = finished + self._tracks, []
         self._shot = frames.shot
         for track in self._tracks:
             track.object_id = 0
         for t in range(len(frames.images)):
-            if frames.index[t] <= self._last_index:
-                continue
-            self._last_index = int(frames.index[t])
-            now = int(frames.pts_ns[t])
-            self._follow(_observations(masks, t), self._last_index, now)
-            ended = [track for track in self._tracks if self._ended(track, now)]
-            self._tracks = [track for track in self._tracks if track not in ended]
-            finished += ended
+            if frames.index[t] > self._last_index:
+                finished += self._take_held()
+                seen = _observations(masks, t)
+                self._held = _Frame(int(frames.index[t]), int(frames.pts_ns[t]), seen)
         if frames.ends_shot:
+            finished += self._take_held()
             finished, self._tracks = finished + self._tracks, []
         return self._message(finished)
 
     def finish(self) -> Tracks | None:
         """Return the remaining tracks."""
-        tracks = self._message(self._tracks)
+        finished = self._take_held()
+        tracks = self._message(finished + self._tracks)
         self.measure("tracks_count", self._reported)
         return tracks
 
     def snapshot(self) -> dict[str, Any]:
         """Return the active tracks as plain data."""
+        held = self._held
         return {
+            "held": held and [held.number, held.now, [one.snapshot() for one in held.observations]],
             "things": [track.snapshot() for track in self._tracks],
             "numbers": [self._confirmed, self._reported, self._shot, self._last_index],
             "model": self._model,
@@ -93,7 +106,21 @@ class Model(Stage[Config]):
         """Resume from a snapshot."""
         self._tracks = [ObjectTrack.restored(track) for track in state["things"]]
         self._confirmed, self._reported, self._shot, self._last_index = state["numbers"]
-        self._model = state["model"]
+        self._model, self._held = state["model"], None
+        if state["held"] is not None:
+            index, now, seen = state["held"]
+            self._held = _Frame(index, now, [Observation.restored(one) for one in seen])
+
+    def _take_held(self) -> list[ObjectTrack]:
+        """Track the objects of the held frame, if any; return the tracks that end with it."""
+        frame, self._held = self._held, None
+        if frame is None:
+            return []
+        self._follow(*frame)
+        self._last_index = frame.number
+        ended = [track for track in self._tracks if self._ended(track, frame.now)]
+        self._tracks = [track for track in self._tracks if track not in ended]
+        return ended
 
     def _ended(self, track: ObjectTrack, now: int) -> bool:
         longest_s = self.config.longest_s
@@ -101,7 +128,7 @@ class Model(Stage[Config]):
             return True
         return now - track.last_ns > round(self.config.patience_s * 1e9)
 
-    def _follow(self, observations: list[Observation], index: int, now: int) -> None:
+    def _follow(self, index: int, now: int, observations: list[Observation]) -> None:
         fresh = set(range(len(observations)))
         overlap = overlaps(self._tracks, observations, now)
         for track, row in assigned(np.where(overlap < self.config.min_overlap, 0, overlap)):

@@ -272,11 +272,30 @@ def test_things_are_followed_through_clips_and_end_with_their_shot() -> None:
 
 def test_a_thing_that_stays_is_reported_in_parts() -> None:
     first, *later = run_tracker([], longest_s=0.5)
-    assert (first.end_ns == 5 * 10**8).all(), "with the clip in which the time is over"
+    assert first.end_ns.min() == 5 * 10**8
     tracks = Tracks.concat([first, *later])
     dog = tracks.track[np.array(tracks.label) == "dog"]
     assert len(dog) == 3
     assert tracks.observed_index[np.isin(tracks.observed_track, dog)].tolist() == [*range(18)]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_shared_frame_is_taken_from_the_clip_in_which_it_starts_a_pair(restarts: bool) -> None:
+    """The mask of a clip's last frame lags behind the object."""
+    stage = opened("track", "overlap")
+    for first in range(0, 8, 2):
+        frames = replace(clip(3, first), overlap=int(first > 0))
+        lefts = [5 * first, 5 * first + 5, 5 * first + 7]
+        instance = np.zeros((3, 40, 60), np.uint16)
+        for t, left in enumerate(lefts):
+            instance[t, 5:30, left : left + 12] = 1
+        things = [(t, "moving", [left, 5.0, left + 12, 30]) for t, left in enumerate(lefts)]
+        seen = replace(masks(frames, instance > 0, *things), instance=instance)
+        assert stage.process(frames=frames, masks=seen) is None
+        if restarts:
+            state, stage = stage.snapshot(), opened("track", "overlap")
+            stage.restore(state)
+    assert stage.finish().observed_box[:, 0].tolist() == [0, 5, 10, 15, 20, 25, 30, 35, 37]
 
 
 def test_masks_tell_apart_what_boxes_cannot() -> None:
