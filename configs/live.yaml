@@ -5,8 +5,8 @@ extends: default
 sample: {model: adaptive, max_fps: 10, clip_s: 0.4}
 # A quarter of the time. A truck along a flat wall may then be labeled as a pan, with a score near 0.
 flow: {working_side: 320}
-action: {model: motion, lag_s: 0.4}
-# What never leaves, such as a fan, would never be reported, and its boxes would fill the memory.
+# Without longest_s, what never ends, such as a fan, would never be reported and fill the memory.
+action: {model: motion, lag_s: 0.4, longest_s: 300}
 track: {longest_s: 300}
 embed: {model: appearance, fps: 1}
 keyframe:

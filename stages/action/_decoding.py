@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -64,6 +64,8 @@ class Decoder:
     switch_s: float
     lag_ns: int
     shortest_ns: int
+    longest_ns: int | None = None
+    """Runs that last longer are returned in parts of this length; the last has `shortest_ns`."""
     margin_s: float = math.inf
     """At `switch_s` and above, no later step can make a path the best that is not plausible."""
     _steps: list[Step] = field(default_factory=list[Step])
@@ -216,13 +218,25 @@ class Decoder:
                 self._absorb()
             if self._pending is not None and self._pending.state == state:
                 _extend(self._pending, piece)
-                return []
+                return self._divide(self._pending)
             self._fresh = piece
         if self._fresh.end_ns - self._fresh.start_ns < self.shortest_ns:
             return []
         final = [self._pending] if self._pending is not None else []
         self._pending, self._fresh = self._fresh, None
         return final
+
+    def _divide(self, run: StateRun) -> list[StateRun]:
+        """Take the beginning off a run that is too long; both parts keep its score."""
+        length_ns = run.end_ns - run.start_ns
+        if self.longest_ns is None or length_ns < self.longest_ns + max(self.shortest_ns, 1):
+            return []
+        part = replace(run, end_ns=run.start_ns + self.longest_ns)
+        share = 1 - self.longest_ns / length_ns
+        run.start_ns = part.end_ns
+        run.evidence *= share
+        run.seconds *= share
+        return [part]
 
     def _absorb(self) -> None:
         assert self._pending is not None

@@ -8,7 +8,7 @@ in one dimension). A segment is emitted as soon as no open segment can affect th
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -39,6 +39,14 @@ class RecognizedOptions(Options):
     most_overlap: float = Field(
         0.5, gt=0, le=1, description="how much of two of them may be the same time, above top_k"
     )
+    longest_s: float | None = Field(
+        None, ge=2, le=1e9, description="an event ends after this time, and a new one follows it, s"
+    )
+
+    @property
+    def longest_ns(self) -> int | None:
+        """`longest_s` in ns."""
+        return None if self.longest_s is None else round(self.longest_s * 1e9)
 
 
 @dataclass(kw_only=True)
@@ -125,6 +133,9 @@ class Recognized:
                     label=label, model=scores.model, start_ns=start_ns, end_ns=start_ns
                 )
             segment = self._open[label]
+            if options.longest_ns and segment.end_ns - segment.start_ns >= options.longest_ns:
+                self._close(label)
+                segment = self._open[label] = replace(segment, start_ns=segment.end_ns, area=0.0)
             segment.area += float(score[n]) * (end_ns - segment.end_ns)
             segment.end_ns = end_ns
         self._until_ns = end_ns

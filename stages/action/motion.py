@@ -43,6 +43,8 @@ rendered films with 158 segments: 157 labels are right with a `lag_s` of 0.4 and
 the segments are known 0.5 and 0.65 s after their end. Objects have none: it brought false ones."""
 UNSEEN_COST = 0.5
 """Maximum cost of the moving-object state: motion along epipolar lines leaves no evidence."""
+UNKNOWN_REST_COST = 0.3
+"""Cost of rest where the image cannot be tracked: a moving object is assumed for another 0.6 s."""
 FEWEST_SAMPLES = 24
 """Minimum number of samples, for some redundancy over the eight parameters."""
 AWAY_NS = 10_000_000_000
@@ -119,7 +121,7 @@ class Model(Stage[Config]):
     """
 
     scope = "stream"
-    version = 6
+    version = 7
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)
@@ -208,9 +210,15 @@ class Model(Stage[Config]):
                 switch_s=CAMERA_SWITCH_S,
                 lag_ns=lag,
                 shortest_ns=shortest,
+                longest_ns=self.config.longest_ns,
                 margin_s=MARGIN * self.config.lag_s,
             ),
-            objects=Decoder(switch_s=OBJECT_SWITCH_S, lag_ns=OBJECT_LAG_NS, shortest_ns=shortest),
+            objects=Decoder(
+                switch_s=OBJECT_SWITCH_S,
+                lag_ns=OBJECT_LAG_NS,
+                shortest_ns=shortest,
+                longest_ns=self.config.longest_ns,
+            ),
         )
 
     def _measure_pair(
@@ -295,7 +303,7 @@ def _step(pairs: Sequence[PairMotion], at: int) -> Step:
 def _object_costs(pair: PairMotion) -> npt.NDArray[np.float64]:
     """Return the costs of rest and motion; object motion is not always visible."""
     if pair.trust < FEWEST:
-        return np.array([0.5, 0.5])
+        return np.array([UNKNOWN_REST_COST, UNSEEN_COST])
     return np.array([pair.moving, min(1 - pair.moving, UNSEEN_COST)])
 
 

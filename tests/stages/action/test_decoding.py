@@ -118,3 +118,18 @@ def test_the_score_is_the_margin() -> None:
     costs = np.array([[0.2, 0.5, 0.9]] * 10)
     (run,) = decoded(Decoder(switch_s=0.1, lag_ns=S, shortest_ns=0), steps(costs))
     assert run.score == pytest.approx(0.6)
+
+
+def test_a_run_that_goes_on_is_returned_in_parts() -> None:
+    costs = np.array([[0.3, 0.0]] * 62 + [[0.0, 1.0]] * 10)
+    decoder = Decoder(switch_s=0.04, lag_ns=S // 2, shortest_ns=4 * S // 10, longest_ns=2 * S)
+    runs = [run for step in steps(costs)[:55] for run in decoder.push(step)]
+    assert len(runs) == 2
+    runs += decoded(decoder, steps(costs)[55:])
+    assert [(run.state, run.start_ns / S, run.end_ns / S) for run in runs] == [
+        (1, 0, 2),
+        (1, 2, 4),
+        (1, 4, 6.2),
+        (0, 6.2, 7.2),
+    ]
+    assert [run.score for run in runs[:3]] == pytest.approx([0.6] * 3)

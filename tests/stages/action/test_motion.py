@@ -334,3 +334,13 @@ def test_the_padding_around_a_picture_of_another_shape_is_not_looked_at() -> Non
     assert [label for label, _, _ in rows(said, "camera")] == ["truck-right"]
     assert rows(said, "object") == []
     assert len(opened("segment", "moving").process(frames, flow).box) == 0
+
+
+def test_an_object_does_not_move_on_while_nothing_can_be_tracked() -> None:
+    truth = film([Segment("static", 2.0)], 1, width=320, height=180, fps=10, moving_s=(0.4, 2.0))
+    pairs = exact_pairs(truth)
+    dark = [(np.zeros_like(pairs[0][0]), np.zeros_like(pairs[0][1]))] * 60
+    pts_ns = np.arange(len(pairs) + 61) * S // 10
+    actions = actions_of(opened("action", "motion"), parcels([*pairs, *dark], pts_ns))
+    (end_ns,) = actions.end_ns[np.array(actions.kind) == "object"]
+    assert end_ns < 3 * S

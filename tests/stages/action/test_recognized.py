@@ -145,3 +145,8 @@ def test_motion_tells_what_was_recognized_beside_what_the_camera_does() -> None:
     assert said.start_ns[at] / S == pytest.approx(0.5)
     assert said.end_ns[at] / S == pytest.approx(0.9)
     assert said.score[at] == pytest.approx(0.9)
+
+
+def test_a_label_that_goes_on_is_reported_in_parts() -> None:
+    clips = [scores([(t, t + 1, [0.4 if t else 0.9])]) for t in range(7)]
+    assert segments(clips, longest_s=3) == [(0, 3, "a"), (3, 6, "a"), (6, 7, "a")]
