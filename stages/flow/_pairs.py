@@ -24,6 +24,8 @@ SMALLEST_PX = 12
 NARROWEST = 16
 """Aspect ratio above which frames are padded by their border. DIS halves the image until the long
 side is about 20 px; a short side under 1/32 of the long one would vanish."""
+PADDED_PX = 32
+"""Side up to which frames are padded as well: DIS crashes on wide images that are lower."""
 
 
 class FlowOptions(Options):
@@ -82,7 +84,7 @@ def _both_ways(
     first: GrayArray, second: GrayArray, flow_between: Callable[[GrayArray, GrayArray], FloatArray]
 ) -> tuple[FloatArray, FloatArray]:
     h, w = first.shape
-    shortest = -(-max(h, w) // NARROWEST)
+    shortest = max(PADDED_PX, -(-max(h, w) // NARROWEST))
     if min(h, w) < shortest:
         more = (0, max(shortest - h, 0), 0, max(shortest - w, 0))
         first = cv2.copyMakeBorder(first, *more, cv2.BORDER_REPLICATE)

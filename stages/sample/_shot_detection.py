@@ -185,8 +185,10 @@ def _number(preview: Preview, matcher: PreviewFlow, state: ShotDetector) -> None
         if matcher.likeness(state.before.thumbnail, preview.thumbnail) < ALIKE_OTHER_TONES:
             state.shot += 1
             state.activity.clear()
+            # A flash is not compared with: the way back from it would look like a cut.
+            state.before = state.waiting
         state.ready.append(with_shot(state.waiting, state.shot))
-        state.before, state.waiting = state.waiting, None
+        state.waiting = None
     before = state.before
     change = _change(before.thumbnail, preview.thumbnail)
     gap_s = (preview.frame.pts_ns - before.frame.pts_ns) / 1e9

@@ -163,7 +163,7 @@ class Model(Stage[Config]):
     """Sampler by motion, time and sharpness, with shot detection."""
 
     isolated = True
-    version = 5
+    version = 6
 
     def open(self, context: Context) -> None:
         """Limit OpenCV to the allowed number of threads."""

@@ -184,3 +184,12 @@ def test_the_error_on_rubberwhale_is_bounded(
     known = (np.abs(flow) < 1e8).all(axis=-1) & np.isfinite(motion.flow[0, ..., 0])
     error = np.linalg.norm(motion.flow[0] - flow, axis=-1)[known]
     assert error.mean() < bound_px
+
+
+@pytest.mark.parametrize("preset", ["ultrafast", "fast", "medium"])
+def test_low_images_do_not_crash_dis(preset: str) -> None:
+    flow = opened("flow", "dis", preset=preset)
+    for height in (12, 20, 31, 32):
+        for width in (12, 40, 100, 320, 500):
+            images = np.stack([texture(height, width, 1)] * 2)
+            assert np.abs(flow.process(clip_of(images)).flow).max() < 0.5

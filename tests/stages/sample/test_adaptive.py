@@ -185,9 +185,10 @@ def test_timestamps_that_jitter_are_not_taken_for_the_times_of_exposure(kind: st
         assert np.ptp(found[settled], axis=1) == pytest.approx(80e6, rel=0.03)
 
 
-def test_a_flash_is_no_cut() -> None:
+@pytest.mark.parametrize("flat", [True, False])
+def test_a_flash_is_no_cut(flat: bool) -> None:
     pictures = pan(scene(7), 50, 1)
-    pictures[20] = np.full_like(pictures[20], 250)
+    pictures[20] = np.full_like(pictures[20], 250) if flat else scene(9)[:HEIGHT, :WIDTH]
     assert {clip.shot for clip in sample(Film(pictures, fps=25), "adaptive")} == {0}
 
 
