@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 import numpy.typing as npt
@@ -15,6 +16,7 @@ from stages._formats.ply_header import HEADER_BYTES, parse_header
 __all__ = ["Surface", "read_ply"]
 
 GRAY = 170
+FACE = np.dtype([("count", "u1"), ("vertices", "<i4", 3)])
 
 
 @dataclass(frozen=True)
@@ -38,13 +40,15 @@ def read_ply(path: Path) -> Surface:
         UsageError: It is missing, no such file, shorter than its header says, or malformed.
     """
     try:
+        # All from one open file: that of a growing place may be replaced at any moment.
         with path.open("rb") as file:
             counts, row, has_faces, start = _header(path, file.read(HEADER_BYTES))
-            table = _vertices(path, start, counts["vertex"], row)
+            table = _table(path, file, start, counts["vertex"], row, "vertices")
             faces = None
             if has_faces:
                 end = start + table.nbytes
-                faces = _triangles(path, end, counts["face"], counts["vertex"])
+                rows = _table(path, file, end, counts["face"], FACE, "faces")
+                faces = _triangles(path, rows, counts["vertex"])
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from error
     return _surface(table, faces)
@@ -78,18 +82,17 @@ def _header(path: Path, data: bytes) -> tuple[dict[str, int], np.dtype[Any], boo
     return counts, vertex.row(header.order), counts.get("face", 0) > 0, header.start
 
 
-def _vertices(path: Path, start: int, count: int, row: np.dtype[Any]) -> npt.NDArray[Any]:
+def _table(
+    path: Path, file: BinaryIO, start: int, count: int, row: np.dtype[Any], what: str
+) -> npt.NDArray[Any]:
     # The size of the file, not the header, says how much memory is taken.
-    if path.stat().st_size < start + count * row.itemsize:
-        raise _bad(path, f"it is too short for the {count} vertices of its header")
-    return np.fromfile(path, dtype=row, count=count, offset=start)
+    if os.fstat(file.fileno()).st_size < start + count * row.itemsize:
+        raise _bad(path, f"it is too short for the {count} {what} of its header")
+    file.seek(start)
+    return np.fromfile(file, dtype=row, count=count)
 
 
-def _triangles(path: Path, start: int, count: int, vertices: int) -> npt.NDArray[np.int32]:
-    row = np.dtype([("count", "u1"), ("vertices", "<i4", 3)])
-    if path.stat().st_size < start + count * row.itemsize:
-        raise _bad(path, f"it is too short for the {count} faces of its header")
-    table = np.fromfile(path, dtype=row, count=count, offset=start)
+def _triangles(path: Path, table: npt.NDArray[Any], vertices: int) -> npt.NDArray[np.int32]:
     triangles = table["vertices"]
     if np.any(table["count"] != 3) or triangles.min() < 0 or triangles.max() >= vertices:
         raise _bad(path, "its faces are no triangles of its vertices")

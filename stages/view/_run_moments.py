@@ -12,6 +12,7 @@ import av
 import numpy as np
 import numpy.typing as npt
 
+from pipeline.errors import UsageError
 from stages._rendering.run_cameras import RunCameras
 from stages._rendering.scene import read_trajectory
 
@@ -21,6 +22,8 @@ VIDEOS = {"flow": "flow.mp4", "depth": "depth.mp4"}
 """Previews by name."""
 TRAJECTORY = "trajectory.tum"
 MOST_EVENT_BYTES = 1 << 26
+AROUND_S = 2.0
+"""Time before the first picture of a place, and after its last, in which it is shown."""
 
 
 @dataclass(frozen=True)
@@ -28,7 +31,7 @@ class ShownMoment:
     """One moment of a run."""
 
     camera: int | None
-    """Row of the nearest posed keyframe among the cameras."""
+    """Row of the nearest posed keyframe among the cameras; None if the camera was elsewhere."""
     pictures: dict[str, npt.NDArray[np.uint8]]
     """RGB images [H, W, 3] of the previews, by name: `flow`, `depth`."""
     events: list[tuple[float, float, str]]
@@ -38,9 +41,10 @@ class ShownMoment:
 class RunMoments:
     """Looks moments up in the files of a run folder, whose content is untrusted."""
 
-    def __init__(self, folder: Path) -> None:
-        """Read what is small; videos are read at each call."""
-        self._folder = folder
+    def __init__(self, folder: Path, place: Path) -> None:
+        """Read what is small of a run and of one of its places; videos are read at each call."""
+        self._place = place
+        self._videos = {"flow": folder / VIDEOS["flow"], "depth": place / VIDEOS["depth"]}
         self._events: list[tuple[float, float, str]] = []
         with suppress(OSError, ValueError, TypeError, KeyError):
             path = folder / "events.jsonl"
@@ -58,10 +62,11 @@ class RunMoments:
     def at(self, time_s: float, cameras: RunCameras | None) -> ShownMoment:
         """Return what is known of a time."""
         times = self._times(cameras)
-        nearest = int(np.abs(times - time_s).argmin()) if len(times) else None
+        there = len(times) > 0 and times[0] - AROUND_S <= time_s <= times[-1] + AROUND_S
+        nearest = int(np.abs(times - time_s).argmin()) if there else None
         pictures: dict[str, npt.NDArray[np.uint8]] = {}
-        for name, file in VIDEOS.items():
-            picture = _frame_at(self._folder / file, time_s)
+        for name, path in self._videos.items():
+            picture = _frame_at(path, time_s) if there or name == "flow" or not len(times) else None
             if picture is not None:
                 pictures[name] = picture
         lasting = [event for event in self._events if event[0] <= time_s < event[1]]
@@ -69,11 +74,13 @@ class RunMoments:
 
     def _times(self, cameras: RunCameras | None) -> npt.NDArray[np.float64]:
         """Return the times of the posed keyframes; none if the files do not fit together."""
-        path = self._folder / TRAJECTORY
-        if cameras is None or not path.is_file():
-            return np.zeros(0)
-        times = read_trajectory(path)[0]
-        return times if len(times) == len(cameras.index) else np.zeros(0)
+        path = self._place / TRAJECTORY
+        if cameras is not None and path.is_file():
+            # The scene reports a damaged file.
+            with suppress(UsageError):
+                if len(times := read_trajectory(path)[0]) == len(cameras.index):
+                    return times
+        return np.zeros(0)
 
 
 def _frame_at(path: Path, time_s: float) -> npt.NDArray[np.uint8] | None:

@@ -13,6 +13,9 @@ from stages.view._run_scene import RunScene
 
 __all__ = ["RunPage"]
 
+CONFIG = "config.yaml"
+"""A run folder has it, that of a place does not."""
+
 
 class RunPage:
     """Follows a run folder, or the newest part of a camera run.
@@ -46,8 +49,10 @@ class RunPage:
     def update(self) -> None:
         """Show the current state; start over if another place was chosen or a part has begun."""
         root = newest_part(self._source).resolve()
-        if root.parent.name == PLACES:
-            root, self._place = root.parents[1], self._place or root.name
+        # A run folder may have any name, and lie in a folder of any name.
+        if not (root / CONFIG).is_file() and (root.parent.name == PLACES or root.name == JOINED):
+            run = root.parent if root.name == JOINED else root.parents[1]
+            root, self._place = run, self._place or root.name
         place = root if self._place in (None, MAIN) else root / PLACES / self._place
         if self._place == JOINED:
             place = root / JOINED

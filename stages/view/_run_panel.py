@@ -28,6 +28,9 @@ METRICS = "metrics.jsonl"
 SILENCE_S = 10.0
 """Age of the newest picture from which on a run is no longer called live."""
 
+NO_POSE_S = 10.0
+"""Time from the last pose to the newest picture from which on a camera is not called tracked."""
+
 WORTH_TELLING = 0.01
 """Share of dropped frames from which on it is shown."""
 
@@ -99,7 +102,13 @@ class RunPanel:
         self._moments: RunMoments | None = None
         self._places = gui.add_dropdown("Place", (MAIN,), visible=False)
         self._place = place
-        self._places.on_update(lambda _: choose_place(self._places.value))
+
+        def choose(_: Any) -> None:
+            # A browser may send any text, and this one becomes a path.
+            if (chosen := self._places.value) in self._places.options:
+                choose_place(chosen)
+
+        self._places.on_update(choose)
 
     def update(self) -> None:
         """Show the current state."""
@@ -151,12 +160,12 @@ class RunPanel:
     def moment(self, time_s: float) -> ShownMoment:
         """Return what the run knows of a time."""
         if self._moments is None:
-            self._moments = RunMoments(self._folder)
+            self._moments = RunMoments(self._folder, self._scene.folder)
         return self._moments.at(time_s, self._scene.cameras)
 
     def _add_time_slider(self) -> None:
         """Add what belongs to one moment of a finished run."""
-        moments = self._moments = RunMoments(self._folder)
+        moments = self._moments = RunMoments(self._folder, self._scene.folder)
         duration_s = moments.duration_s(self._scene.cameras)
         if duration_s < STEP_S:
             return
@@ -175,21 +184,22 @@ class RunPanel:
                 if picture.visible:
                     picture.image = moment.pictures[name]
             said.content = _moment_events(moment)
-            if moment.camera is not None:
-                if self._scene.cameras is not None:
-                    self._show_file(self._scene.cameras.files[moment.camera])
-                if fly.value:
-                    self._scene.look_from(moment.camera)
+            if moment.camera is None or self._scene.cameras is None:
+                self._picture.visible = False
+                return
+            self._show_file(self._scene.cameras.files[moment.camera])
+            if fly.value:
+                self._scene.look_from(moment.camera)
 
         slider.on_update(show)
         fly.on_update(show)
 
     def _show_file(self, name: str) -> None:
-        """Show an image of the run folder."""
+        """Show an image of the place."""
         path = Path(name)
         if path.is_absolute() or ".." in path.parts:
             return
-        with suppress(OSError), Image.open(self._folder / path) as picture:
+        with suppress(OSError), Image.open(self._scene.folder / path) as picture:
             picture.thumbnail((PICTURE_PX, PICTURE_PX))
             self._picture.image = np.asarray(picture.convert("RGB"))
             self._picture.visible = True
@@ -212,29 +222,37 @@ class RunPanel:
             pass
         if not self._folder.is_dir():
             return "Waiting for the run to begin"
-        try:
-            silent_s = time.time() - (self._folder / PREVIEW).stat().st_mtime
-        except OSError:
+        silent_s = self._silent_s()
+        if silent_s is None:
             return "Not finished yet"
         if silent_s > SILENCE_S:
             return f"Not finished yet; no new picture for {silent_s:.0f} s"
         return f"Live; newest picture at {self._picture_time}"
 
+    def _silent_s(self) -> float | None:
+        """Return the age of the newest picture; None without one."""
+        try:
+            return time.time() - (self._folder / PREVIEW).stat().st_mtime
+        except OSError:
+            return None
+
     def _tracking_state(self) -> str:
         """Return whether the camera's pose is known, by the metrics of the step `pose`."""
-        cameras = self._scene.cameras
-        if cameras is None:
+        count, last_s = self._scene.posed_count, self._scene.last_pose_s
+        if not count:
             if self._is_finished():
                 return "No camera poses"
             return "No place yet; it appears once the camera has moved sideways"
-        last_s = self._scene.last_pose_s
         until = "" if last_s is None else f", the last at {last_s:.1f} s"
-        posed = f"{len(cameras.index)} keyframes with a pose{until}"
-        if self._is_finished():
+        posed = f"{count} keyframes with a pose{until}"
+        if self._is_finished() or self._place != MAIN or (self._silent_s() or 0) > SILENCE_S:
             return posed
-        lost = self._metrics.get("lost_keyframes_count", 0)
-        if lost:
+        if self._metrics.get("lost_keyframes_count", 0):
             return f"Lost: show it a place that it has seen before. {posed}"
+        with suppress(ValueError):
+            now_s = float(self._picture_time.removesuffix(" s"))
+            if last_s is not None and now_s - last_s > NO_POSE_S:
+                return f"No new keyframes: the camera rests, or sees nothing new or usable. {posed}"
         return f"Tracking: {posed}"
 
     def _load_state(self) -> str:

@@ -72,7 +72,7 @@ class RunScene:
         self._beside, self._root = beside, "" if beside is None else "/compared"
         self._fit: WorldAlignment | None = None
         self._server = server
-        self._folder = folder
+        self.folder = folder
         self._most_points = most_points
         self._most_splats = most_splats
         self._changes = Changes(folder)
@@ -84,6 +84,8 @@ class RunScene:
         self._without_image: dict[int, Path] = {}
         self.cameras: RunCameras | None = None
         """Posed keyframes of the run, if there are any."""
+        self._way = np.empty((0, 3))
+        """Positions of the trajectory; a joined way has no other cameras."""
         self.last_pose_s: float | None = None
         """Time of the last pose in the source, s."""
         self.problems: dict[str, str] = {}
@@ -117,6 +119,11 @@ class RunScene:
                 client.camera.look_at = T[:3, 3] + away * T[:3, 2]
 
     @property
+    def posed_count(self) -> int:
+        """Number of keyframes with a pose."""
+        return len(self._way) if self.cameras is None else len(self.cameras.index)
+
+    @property
     def has_splats(self) -> bool:
         """Whether there are splats to see."""
         return len(self._splats_xyz) > 0
@@ -146,9 +153,10 @@ class RunScene:
         self._show_images()
 
     def _read_cameras(self) -> None:
-        there, path = (self._folder / CAMERAS).is_file(), self._folder / TRAJECTORY
-        self.cameras = RunCameras.read(self._folder) if there else None
-        times_s = read_trajectory(path)[0] if path.is_file() else ()
+        there, path = (self.folder / CAMERAS).is_file(), self.folder / TRAJECTORY
+        self.cameras = RunCameras.read(self.folder) if there else None
+        times_s, poses = read_trajectory(path) if path.is_file() else ((), np.empty((0, 4, 4)))
+        self._way = poses[:, :3, 3]
         self.last_pose_s = float(times_s[-1]) if len(times_s) else None
         if self._beside is None or self.cameras is None:
             return
@@ -164,7 +172,7 @@ class RunScene:
 
     def _show_surface(self) -> None:
         scene = self._server.scene
-        found = [self._folder / name for name in SURFACES if (self._folder / name).is_file()]
+        found = [self.folder / name for name in SURFACES if (self.folder / name).is_file()]
         surface = read_ply(found[0]) if found else None
         if surface is None or len(surface.xyz) == 0:
             self._xyz = np.empty((0, 3), np.float32)
@@ -186,7 +194,7 @@ class RunScene:
         )
 
     def _show_splats(self) -> None:
-        path = self._folder / SPLATS
+        path = self.folder / SPLATS
         splats = read_splats(path) if path.is_file() else None
         if splats is None or len(splats.means) == 0:
             self._splats_xyz = np.empty((0, 3), np.float32)
@@ -258,16 +266,18 @@ class RunScene:
         for index in self._frusta.keys() - shown.keys():
             self._frusta.pop(index).remove()
             self._without_image.pop(index, None)
-        if cameras is None or self._view is None:
+        if not self.posed_count or self._view is None:
             scene.remove_by_name(f"{self._root}/cameras/path")
             return
         size = 0.04 * self._view.radius
-        rotations = quaternion_wxyz(cameras.T_world_camera[:, :3, :3])
-        centers = cameras.T_world_camera[:, :3, 3]
-        cuts = np.searchsorted(cameras.index, cameras.shots)
+        centers = self._way if cameras is None else cameras.T_world_camera[:, :3, 3]
+        cuts = [] if cameras is None else np.searchsorted(cameras.index, cameras.shots)
         joined = np.setdiff1d(np.arange(1, len(centers)), cuts)
         path = np.stack([centers[joined - 1], centers[joined]], axis=1)
         scene.add_line_segments(f"{self._root}/cameras/path", path, PATH_RGB, thickness=size / 12)
+        if cameras is None:
+            return
+        rotations = quaternion_wxyz(cameras.T_world_camera[:, :3, :3])
         width, height = cameras.size
         fov = _field_of_view(cameras)
         for index, row in shown.items():
@@ -275,7 +285,7 @@ class RunScene:
             if index in self._frusta:
                 frustum = self._frusta[index]
                 frustum.wxyz, frustum.position = pose["wxyz"], pose["position"]
-                frustum.scale = size
+                frustum.scale, frustum.fov, frustum.aspect = size, fov, width / height
                 continue
             self._frusta[index] = scene.add_camera_frustum(
                 f"{self._root}/cameras/{index}",
@@ -296,9 +306,7 @@ class RunScene:
                 del self._without_image[index]
                 continue
             # It may be absent for a moment, while `images/` is replaced.
-            image = (
-                cv2.imread(str(self._folder / path)) if (self._folder / path).is_file() else None
-            )
+            image = cv2.imread(str(self.folder / path)) if (self.folder / path).is_file() else None
             if image is not None:
                 height, width = image.shape[:2]
                 small = (THUMBNAIL_PX, max(1, round(THUMBNAIL_PX * height / width)))

@@ -7,6 +7,7 @@ from pipeline.contract import Context
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
 from pipeline.errors import UsageError
+from stages._formats import ply_reader
 from stages._formats.ply_reader import read_ply
 from stages._rendering.overview import frusta, overview, upright
 from stages._rendering.point_renderer import eye_dome, render, spaced_size, splat
@@ -326,3 +327,15 @@ def test_a_surface_needs_no_normals_to_be_drawn():
 
 def test_a_place_without_points_has_a_point_size():
     assert spaced_size(np.zeros((0, 3), np.float32), 1.0) > 0
+
+
+def test_a_cloud_that_is_replaced_while_it_is_read_stays_the_old_one(tmp_path, monkeypatch):
+    cloud, parse = results.points(), ply_reader.parse_header
+    results.export("points", tmp_path, [(cloud,)])
+
+    def replaced(data: bytes):
+        results.export("points", tmp_path, [(results.points(xyz=cloud.xyz + np.float32(5)),)])
+        return parse(data)
+
+    monkeypatch.setattr(ply_reader, "parse_header", replaced)
+    assert np.array_equal(read_ply(tmp_path / "points.ply").xyz, cloud.xyz)

@@ -1,5 +1,6 @@
 """A run in the browser: the scene follows the files, and only the token opens the page."""
 
+import dataclasses
 import json
 import os
 import shutil
@@ -210,6 +211,34 @@ def test_the_whole_of_a_long_way_can_be_chosen(server, run_folder):
     page.choose("joined")
     page.update()
     assert server.scene.get_handle_by_name("/cloud/points").points == pytest.approx(xyz, abs=1e-5)
+    replace(run_folder / "joined", "trajectory", results.views())
+    (run_folder / "manifest.json").write_text('{"exit_code": 0}')
+    page = RunPage(server, run_folder / "joined", most_points=10**6, most_splats=1000)
+    page.update()
+    assert len(server.scene.get_handle_by_name("/cameras/path").points) == 5
+    assert "Finished</div><div>6 keyframes with a pose" in page.panel._state.content
+
+
+def test_a_browser_cannot_choose_another_folder(server, run_folder, tmp_path):
+    chosen: list[str] = []
+    scene = RunScene(server, run_folder, most_points=1000, most_splats=1000)
+    places = RunPanel(server, run_folder, scene, title="run", choose_place=chosen.append)._places
+    for value in (str(tmp_path), MAIN):
+        # As viser takes a message of a browser.
+        places._impl.value = value
+        places._impl.update_cb[0](None)
+    assert chosen == [MAIN]
+
+
+def test_a_run_may_lie_in_a_folder_named_places(server, run_folder, tmp_path):
+    kitchen = shutil.copytree(run_folder, tmp_path / "places" / "kitchen")
+    (kitchen / "config.yaml").touch()
+    (kitchen / "manifest.json").write_text('{"exit_code": 0}')
+    (kitchen / "trajectory.tum").write_text("no pose\n")
+    page = RunPage(server, kitchen, most_points=1000, most_splats=1000)
+    page.update()
+    assert "Finished" in page.panel._state.content
+    assert "trajectory.tum" in page.panel._state.content
 
 
 def test_images_outside_the_run_are_not_shown(server, run_folder):
@@ -263,6 +292,14 @@ def test_the_panel_tells_whether_the_camera_is_tracked(server, tmp_path):
     replace(tmp_path, "transforms", results.views(), results.points())
     assert "Tracking: 6 keyframes with a pose" in said(lost_keyframes_count=0)
     assert "Lost: show it a place that it has seen before" in said(lost_keyframes_count=3)
+    replace(tmp_path, "trajectory", results.views())
+    frames = results.clips()[-1][0]
+    replace(tmp_path, "preview", dataclasses.replace(frames, pts_ns=frames.pts_ns + 60 * 10**9))
+    assert "No new keyframes: the camera rests" in said(lost_keyframes_count=0)
+    replace(tmp_path, "preview", frames)
+    assert "Tracking" in said()
+    os.utime(tmp_path / "preview.jpg", (0, 0))
+    assert "Tracking" not in said()
 
 
 def test_the_page_follows_the_newest_part_of_a_camera_run(server, run_folder, tmp_path):
@@ -334,3 +371,9 @@ def test_places_times_and_another_run_can_be_chosen(server, run_folder, tmp_path
     np.testing.assert_allclose(
         server.scene.get_handle_by_name("/cloud/points").points, cloud.xyz + 5, atol=1e-5
     )
+    later = results.views(pts_ns=views.pts_ns + 20 * 10**9)
+    for model in ("trajectory", "transforms"):
+        replace(second, model, later, cloud)
+    page.update()
+    assert page.panel.moment(float(later.pts_ns[3] / 1e9)).camera == 3
+    assert page.panel.moment(float(views.pts_ns[3] / 1e9)).camera is None
