@@ -303,11 +303,15 @@ def make_source(uri: str, taken: Sequence[str] = ()) -> Source:
     shown = mask(uri)
     if "://" in uri:
         host, _, path = re.split("[?#]", shown.partition("://")[2])[0].partition("/")
-        host = re.sub(r":\d+$", "", host.rpartition("@")[2]).lower()
+        with_port = host.rpartition("@")[2].lower()
+        host = re.sub(r":\d+$", "", with_port)
         # The cameras of one recorder differ only in these; the rest of a query may be secret.
         query = shown.partition("?")[2].split("&") if is_camera(uri) else []
         channel = (pair for pair in query if re.fullmatch(r"(?i)(channel|camera)=\d{1,4}", pair))
         stem = clean_name("/".join([host, path, *channel]))
+        if stem in taken:
+            # With a number, it could be the name of the other one's next folder.
+            stem = clean_name(stem + with_port.removeprefix(host))
     else:
         # A folder keeps its whole name, dots included.
         path = Path(uri)

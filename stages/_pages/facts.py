@@ -86,7 +86,9 @@ class Facts:
 
     @property
     def title(self) -> str:
-        """Name of the source: the last part of its address."""
+        """Name of the source: the last part of its address; that of a camera says too little."""
+        if self.source.get("kind") == "camera" and "://" in self.shown:
+            return self.shown.partition("://")[2].removeprefix("***@")
         return self.shown.rstrip("/\\").replace("\\", "/").rsplit("/", 1)[-1] or self.shown
 
     @property

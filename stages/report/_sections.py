@@ -25,9 +25,9 @@ def header(facts: Facts) -> Markup:
     if _real(source.get("fps")):
         details.append(f"{source['fps']:.4g} fps")
     details += [str(source[name]) for name in ("codec",) if source.get(name)]
-    started = str(manifest.get("started", ""))[:16].replace("T", " ")
-    if started:
-        details.append(started)
+    # The times of a camera's events count from its first frame.
+    if started := source.get("started_at") or manifest.get("started"):
+        details.append(f"{str(started)[:19].replace('T', ' ')} UTC")
     state = ("Parts missing", "flag bad") if facts.losses else ("Complete", "flag good")
     tiles = [
         tag("div", tag("dt", name), tag("dd", value), class_="tile")

@@ -148,6 +148,7 @@ def test_sources_of_one_name_are_told_apart() -> None:
     taken: list[str] = []
     for _ in range(3):
         taken.append(make_source("a/film.mp4", taken).name)
+    assert make_source("rtsp://me:pw@host:8555/live", ["host_live"]).name == "host_live_8555"
     assert taken == ["film", "film-2", "film-3"]
 
 
