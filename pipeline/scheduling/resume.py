@@ -37,7 +37,10 @@ def fast_forward(
             clips = min(clips, next(n for n in range(clips + 1) if n not in known))
     restarted = _restarted(dataflow)
     stateful = [s for s in working if s.kind == "stateful" and s.name not in restarted]
-    taken = {stage.name: set(snapshots_of(stage)) for stage in stateful}
+    # A stage that makes the states of a growing place may have dropped keyframes whose state was
+    # still on its way, and states are not saved: it starts from the beginning.
+    feeds = dataflow.growing.feeds
+    taken = {stage.name: set(() if feeds(stage) else snapshots_of(stage)) for stage in stateful}
     snapshots: dict[str, int] = {}
     while clips:
         found = {s.name: _snapshot(taken[s.name], _unaffected(state, s), clips) for s in stateful}

@@ -112,9 +112,12 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
     compared = may_return(poses[nodes]) & (time_us[nodes] > end_us[:, None])
     needed = np.flatnonzero(compared.any(axis=0) | compared.any(axis=1))
     views = {int(needed[n]): view for n, view in _describe_cameras(way, nodes[needed]).items()}
+    revisits = find_revisits(views, compared, poses[nodes])
+    # While they are numbered by the compared cameras, which may be every third or fewer.
+    drifted = has_drifted(revisits[0])
     loops, twins = (
         [replace(one, early=int(nodes[one.early]), late=int(nodes[one.late])) for one in found]
-        for found in find_revisits(views, compared, poses[nodes])
+        for found in revisits
     )
 
     def ends_ns(loop: Revisit) -> tuple[int, int]:
@@ -123,7 +126,7 @@ def close_loops(way: list[Stretch]) -> ClosedWay:
     warning = twins_warning(ends_ns(twins[0])) if twins else ""
     if not loops:
         return ClosedWay(way=way, loop_ns=None, drift=0.0, warning=warning)
-    if not has_drifted(loops):
+    if not drifted:
         return ClosedWay(way=way, loop_ns=ends_ns(loops[0]), drift=0.0, warning=warning)
     most = max(loops, key=lambda one: one.drift)
     closed = _closed(way, loops)

@@ -143,6 +143,10 @@ class GrowingSelection:
             self._passed_on, self._changed = len(self.frames), False
         return due
 
+    def held(self) -> list[CandidateFrame]:
+        """Return the frames that a snapshot refers to; the last one taken may be no keyframe."""
+        return self.frames if self._last is None else [*self.frames, self._last]
+
     def snapshot(self, place: dict[CandidateFrame, int]) -> dict[str, Any]:
         """Return the state, with frames as numbers."""
         return {

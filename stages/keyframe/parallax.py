@@ -231,7 +231,7 @@ class Model(Stage[Config]):
 
     def snapshot(self) -> dict[str, Any]:
         """Return the frames in memory, each once, and the position in the stream."""
-        passed = self._growing.frames
+        passed = self._growing.held()
         frames = list(dict.fromkeys((*self._all, *passed, *self._keyframes, *self._candidates)))
         place = {frame: n for n, frame in enumerate(frames)}
         followed = (*self._keyframes[-1:], *self._candidates)

@@ -89,7 +89,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 45
+    version = 46
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:
@@ -202,12 +202,17 @@ class Odometry(StructureFromMotion[C]):
 
     def snapshot(self) -> dict[str, Any]:
         """Return features, matches and models."""
-        return {**self._models.snapshot(), "coverage": self._coverage.snapshot()}
+        return self._models.snapshot() | {
+            "coverage": self._coverage.snapshot(),
+            "passed_on": self._passed_on,
+            "warned_of": sorted(self._warned_of),
+        }
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot."""
         self._models.restore(state)
         self._coverage.restore(state["coverage"])
+        self._passed_on, self._warned_of = state["passed_on"], set(state["warned_of"])
 
     def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
         """Finish the largest place that has grown among some keyframes, without the others."""

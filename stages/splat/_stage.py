@@ -102,13 +102,15 @@ class SplatStage(Stage[O]):
         if self._grown is None or time.monotonic() < self._snapshot_at:
             return None
         self._snapshot_at = time.monotonic() + SNAPSHOT_EVERY_S
-        return self._grown.snapshot()
+        return self._grown.snapshot() | {"left": self._left and self._left.snapshot()}
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from a snapshot."""
         from stages.splat._grown import Grown
 
-        self._grown = Grown.restored(state)
+        state = dict(state)
+        left = state.pop("left", None)
+        self._grown, self._left = Grown.restored(state), left and Grown.restored(left)
 
     def _new_backend(self) -> RenderBackend:
         import torch

@@ -1,14 +1,19 @@
 """A film with more keyframes than are kept: nothing of it is lost."""
 
+import json
 from pathlib import Path
 
 import numpy as np
 import pytest
 
+from pipeline.config import load
+from pipeline.contract import Source
 from pipeline.contract.places import earlier_places
 from stages._formats.ply_reader import read_ply
 from stages._rendering.scene import read_trajectory
 from tests.pipeline.test_run import Reel3d, stage
+from tests.support import faulty_run
+from tests.support.faulty_backend import Faults
 from tests.support.scenes import Truth, arc, encode, trajectory_error
 
 FRAMES, FPS = 56, 10
@@ -47,3 +52,37 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
     assert points[1] < points[0] / 2
     shown = here("view", out / "joined", "--screenshot", tmp_path / "way.png")
     assert shown.returncode == 0, shown.stderr
+
+
+@pytest.mark.slow
+def test_a_resume_loses_no_stretch_whose_keyframes_were_dropped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The driver of the cluster runner dies while that stretch waits for its depth."""
+    video, out = tmp_path / "arc.mp4", tmp_path / "out"
+    filmed(video)
+    monkeypatch.setattr(
+        faulty_run, "load", lambda file, overrides, uri: load(overrides=overrides, uri=uri)
+    )
+
+    def job(*, resume: bool) -> faulty_run.FaultyRun:
+        source = Source(uri=str(video), shown="arc.mp4", name="arc")
+        faults = Faults(slow={"depth/multiview": 5.0, "pose/odometry": 0.5})
+        words = *WORDS, "export.flow_video=none"
+        return faulty_run.FaultyRun(
+            [source], out, faults, *words, budget_bytes=1 << 30, resume=resume
+        )
+
+    def has_dropped() -> bool:
+        files = out.glob("arc/.reel3d/snapshots/keyframe*/*/[0-9]*.json")
+        oldest = min(files, key=lambda file: int(file.stem), default=None)
+        return bool(oldest and json.loads(oldest.read_text())["state"]["growing"]["dropped"])
+
+    first = job(resume=False)
+    while not has_dropped():
+        assert first.scheduler.busy
+        first.scheduler.step(2.0)
+    first.go(until_s=0)
+    job(resume=True).go()
+    time_s = read_trajectory(out / "arc" / "joined" / "trajectory.tum")[0]
+    assert np.diff([0, *(FPS * time_s), FRAMES - 1]).max() < 10

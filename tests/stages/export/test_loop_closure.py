@@ -151,3 +151,17 @@ def test_a_single_view_closes_no_loop() -> None:
     images = filmed()[1].copy()
     images[RETURNED:-1] = 0
     assert close_loops(way_of(drifted(), images)).loop_ns is None
+
+
+def test_a_loop_is_closed_on_a_way_of_thousands_of_cameras() -> None:
+    """Only every third of them is compared."""
+    way, count = way_of(drifted()), 1940
+    first = way[-1]
+    poses = np.repeat(first.T_world_camera[:1], count, axis=0)
+    poses[:, 0, 3] -= np.linspace(20, 0.01, count)
+    before = Stretch(
+        time_us=np.r_[first.time_us[0] - 1000 * np.arange(count, 0, -1), first.time_us[:5]],
+        T_world_camera=np.r_[poses, first.T_world_camera[:5]],
+        points=None,
+    )
+    assert close_loops([*way, before]).drift == pytest.approx(close_loops(way).drift, rel=0.2)

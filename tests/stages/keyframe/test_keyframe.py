@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import cv2
 import numpy as np
 import pytest
 
@@ -319,3 +320,15 @@ def test_what_rests_keeps_its_name(outlines: bool) -> None:
     assert (found.classes[:, 15, 15] == 1).all()
     assert (found.classes[:, 30, 30] == 2).all()
     assert (found.classes[:, 30, 120] == 0).all()
+
+
+def test_a_snapshot_holds_a_familiar_frame_that_was_thinned_out():
+    wall = np.random.default_rng(0).integers(0, 255, (8, 400, 3), np.uint8)
+    wall = cv2.resize(wall, (4000, H), interpolation=cv2.INTER_CUBIC)
+    left = 3000 - np.abs(2 * np.arange(600) % 240 - 120)
+    stage = parallax.Model(parallax.Config(max_keyframes=20))
+    stage.open(Context(grows=True))
+    for frames, motion in clips((-np.diff(left)).tolist(), len(left), size=5):
+        images = np.stack([wall[:, x : x + W] for x in left[frames.index]])
+        stage.process(replace(frames, images=images), motion)
+        assert stage.snapshot()["frames"]

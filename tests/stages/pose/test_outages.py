@@ -175,6 +175,10 @@ def test_a_place_is_passed_on_without_a_shot_that_has_left_it(
         return views.index.tolist(), views.archived
 
     assert state(12) == ([*range(12)], False)
+    # Also by a worker that has replaced the first.
+    snapshot, stage = stage.snapshot(), odometry.Model(stage.config)
+    stage.open(Context())
+    stage.restore(snapshot)
     monkeypatch.setattr(confirmation, "FOUND_IN_JOIN", 1.1)
     assert state(14) == ([*range(9)], True), "no later state may replace it"
     assert state(15) == ([*range(9, 15)], False)

@@ -152,13 +152,18 @@ def test_a_splat_that_is_not_finite_is_not_carried() -> None:
         pytest.param([(0, 20, 0), (12, 21, 0), (12, 22, 0), (0, 12, 0)], (0, 20), id="undone"),
     ],
 )
+@pytest.mark.parametrize("restarts", [False, True])
 def test_which_splats_are_kept_for_a_return(
-    states: list[tuple[int, int, int]], continued: tuple[int, int]
+    states: list[tuple[int, int, int]], continued: tuple[int, int], restarts: bool
 ) -> None:
     """States are ranges of frames, with the first frame that is not dropped."""
     stage = cpu.Model(cpu.Config())
     stage.open(Context(grows=True))
     for first, end, dropped_before in states:
+        if restarts and (snapshot := stage.snapshot()):
+            stage.close()
+            stage.open(Context(grows=True))
+            stage.restore(snapshot)
         views = results.views(end - first, index=np.arange(first, end), growing=True)
         stage._change_place(replace(views, dropped_before=dropped_before))
         chosen, stage._grown = stage._grown, grown_of(scene(count=10), views, reach=1)
