@@ -68,12 +68,18 @@ class Answer:
 
 
 def search(
-    runs: Iterable[Path], question: Question, filters: Filters = Filters(), *, limit: int = 10
+    runs: Iterable[Path],
+    question: Question,
+    filters: Filters = Filters(),
+    *,
+    limit: int = 10,
+    listed: bool = False,
 ) -> Answer:
     """Search run folders, each by the model that encoded it.
 
     A run that is still being written, or that of a camera that was interrupted, is searched as far
-    as it is, which a note says.
+    as it is, which a note says. If the runs were `listed` and not named by the user, one that has
+    failed or vanished since is left out.
 
     Raises:
         UsageError: There is no run, it must be resumed first, or a model cannot be loaded.
@@ -86,7 +92,13 @@ def search(
     with Encoders(answer.notes.append) as encoders:
         promising = _promising(folders, question, encoders)
         for folder in folders:
-            run = open_run(folder, or_running=True)
+            try:
+                run = open_run(folder, or_running=True)
+            except UsageError as error:
+                if not listed:
+                    raise
+                answer.notes.append(f"left out: {error}")
+                continue
             if not run.finished:
                 unfinished.append(run)
             answer.runs += 1
@@ -431,7 +443,11 @@ class _Events:
 
 def _with_view(moment: Moment) -> Moment:
     """Add the pose and a picture of the best frame."""
-    run = open_run(moment.run, or_running=True)
+    try:
+        run = open_run(moment.run, or_running=True)
+    except UsageError:
+        # It has failed or was deleted since it was searched.
+        return moment
     place = Place(run.places[moment.place or 0])
     k, cameras = place.nearest(moment.frame_s), place.cameras
     if k is None or cameras is None:

@@ -40,6 +40,7 @@ from pipeline.contract.chat import find_chat
 from pipeline.contract.stage import CHAT
 from pipeline.errors import DiskFull, Reel3dError, UsageError
 from pipeline.search import Filters, Question, load_index, search
+from pipeline.server.files import file_response
 from pipeline.server.job_runner import JobRunner
 from pipeline.server.jobs import Job, Jobs
 from pipeline.storage import RunFolder, clean_name
@@ -56,8 +57,6 @@ KEPT = APIKeyCookie(name=COOKIE, auto_error=False)
 """The two ways to show the token."""
 CHUNK_S = 30
 """Longest pause between two pieces of an upload."""
-MOST_WHOLE_BYTES = 1 << 20
-"""Largest file that is read at once."""
 BEAT_S = 15.0
 """Time after which a stream of events without news shows that it lives."""
 FOLLOW_EVERY_S = 0.25
@@ -376,7 +375,7 @@ def create_app(settings: Settings) -> FastAPI:
 
     @app.post("/api/jobs/{id}/cancel", dependencies=guarded, responses=refused(404))
     def cancel(id: str) -> Job:
-        """Cancel a job; what it has made stays."""
+        """Cancel a job; what it has made stays, and the run of a camera is finished."""
         return _there(jobs.cancel(id), "job")
 
     @app.get(
@@ -454,8 +453,11 @@ def create_app(settings: Settings) -> FastAPI:
         It shows splats, points, mesh and cameras where the run has a place, and the report says why
         if it has none.
         """
-        if not (_run(settings.folder, name) / REPORT).is_file():
-            raise HTTPException(404, "this run has no report: it ran with report.model=none")
+        folder = _run(settings.folder, name)
+        if not (folder / REPORT).is_file():
+            finished = RunFolder(folder).manifest() is not None
+            why = "it ran with report.model=none" if finished else "it is not finished"
+            raise HTTPException(404, f"this run has no report: {why}")
         at = "place" if time_s is None else f"t={time_s:.2f}"
         return RedirectResponse(f"/api/runs/{quote(name)}/files/{REPORT}#{at}")
 
@@ -477,15 +479,7 @@ def create_app(settings: Settings) -> FastAPI:
         hidden = any(part.startswith(".") for part in Path(path).parts)
         if hidden or not wanted.is_relative_to(folder.resolve()) or not wanted.is_file():
             raise HTTPException(404, "there is no such file")
-        headers = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-cache"}
-        answer = FileResponse(wanted, headers=headers, stat_result=wanted.stat())
-        if request.headers.get("if-none-match") == answer.headers["etag"]:
-            return Response(status_code=304, headers={**headers, "ETag": answer.headers["etag"]})
-        if int(answer.headers["content-length"]) > MOST_WHOLE_BYTES or "range" in request.headers:
-            return answer
-        # FileResponse would change to another thread and back for each call of the disk.
-        del answer.headers["content-length"]
-        return Response(wanted.read_bytes(), headers=dict(answer.headers))
+        return file_response(wanted, request)
 
     @app.post("/api/search", dependencies=guarded, responses=refused(404, 507))
     def find(wanted: SearchRequest) -> SearchResult:
@@ -499,6 +493,7 @@ def create_app(settings: Settings) -> FastAPI:
             Question(text=wanted.text),
             Filters(threshold=wanted.threshold),
             limit=wanted.limit,
+            listed=not wanted.runs,
         )
         moments = []
         for moment in found.moments:
@@ -515,7 +510,9 @@ def create_app(settings: Settings) -> FastAPI:
                     },
                 )
             )
-        return SearchResult(moments=moments, notes=found.notes)
+        return SearchResult(
+            moments=moments, notes=[jobs.without_folder(note) for note in found.notes]
+        )
 
     @app.post("/api/runs/{name}/ask", dependencies=guarded, responses=refused(404, 409))
     def question(name: str, wanted: AskRequest) -> AskResult:

@@ -1,8 +1,8 @@
 """Runs one job in a process of its own, and prints its progress as JSON lines.
 
-python -m pipeline.server.job_process '{"source": …, "out": …, "preset": …, "options": …, …}'
-
-It is interrupted when its standard input ends, so that it does not outlive the server.
+The first line of its standard input is the job: `{"source": …, "out": …, "preset": …, …}`. A
+further line ends its camera. It is interrupted when the input ends, so that it does not outlive the
+server.
 """
 
 from __future__ import annotations
@@ -12,16 +12,21 @@ import os
 import signal
 import sys
 import threading
-from functools import partial
+import time
 from pathlib import Path
 from typing import Any
 
-from pipeline.api import run
+from pipeline.api import Launch
+from pipeline.api.display import ListenerDisplay
 from pipeline.errors import NotResumable, Reel3dError
 from pipeline.storage import free_folder
 from pipeline.telemetry import Meter
+from pipeline.worker import stop_sources
 
 __all__ = ["main"]
+
+ASK_AGAIN_S = 0.1
+"""The camera may not be open yet when it is to be stopped."""
 
 
 class _Printed:
@@ -56,38 +61,55 @@ def _tell(**event: Any) -> None:
     print(json.dumps(event, ensure_ascii=False), flush=True)
 
 
-def _end_with_server() -> None:
+def _follow_server(end_cameras: threading.Event) -> None:
     # Not through `sys.stdin`, whose lock would be held when the interpreter exits.
-    os.read(0, 1)
+    while os.read(0, 1):
+        end_cameras.set()
     os.kill(os.getpid(), signal.SIGINT)
+
+
+def _stop_camera(end_cameras: threading.Event) -> None:
+    end_cameras.wait()
+    while True:
+        stop_sources()
+        time.sleep(ASK_AGAIN_S)
 
 
 def main(wanted: dict[str, Any]) -> int:
     """Run the job; return the exit code."""
-    threading.Thread(target=_end_with_server, name="server", daemon=True).start()
+    end_cameras = threading.Event()
+    for follow in (_follow_server, _stop_camera):
+        threading.Thread(target=follow, args=[end_cameras], name="server", daemon=True).start()
     out = Path(wanted["out"])
-    job = partial(
-        run,
-        wanted["source"],
-        preset=wanted["preset"],
-        out=out,
-        runner="local" if wanted["address"] is None else "cluster",
-        address=wanted["address"],
-        listener=_Printed(),
-        **wanted["options"],
-    )
+
+    def job(*, resume: bool) -> int:
+        launch = Launch(
+            [wanted["source"]],
+            preset=wanted["preset"],
+            options=wanted["options"],
+            out=out,
+            resume=resume,
+            runner="local" if wanted["address"] is None else "cluster",
+            address=wanted["address"],
+        )
+        launch.end_cameras = end_cameras
+        (outcome,) = launch.run(ListenerDisplay(_Printed()))
+        return outcome.exit_code
+
     try:
         try:
-            return job(resume=out.exists() and any(out.iterdir())).exit_code
+            return job(resume=out.exists() and any(out.iterdir()))
         except NotResumable:
             kept = out.rename(free_folder(out.parent, f"{out.name}-interrupted"))
             text = f"what the camera showed before the restart is kept as the run {kept.name}"
             _tell(event="warning", stage="decode/camera", text=text)
-            return job().exit_code
+            return job(resume=False)
     except Reel3dError as error:
         _tell(event="error", text=str(error))
         return error.exit_code
 
 
 if __name__ == "__main__":
-    sys.exit(main(json.loads(sys.argv[1])))
+    with open(0, "rb", buffering=0, closefd=False) as server:
+        line = server.readline()
+    sys.exit(main(json.loads(line)))

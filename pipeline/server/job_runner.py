@@ -15,6 +15,7 @@ from typing import IO, Any
 
 from pipeline.errors import Reel3dError, WorkerDied
 from pipeline.server.jobs import Job, Jobs, State
+from pipeline.sources import is_camera
 
 __all__ = ["JobRunner"]
 
@@ -82,8 +83,10 @@ class JobRunner:
         while not closing or self._processes:
             closing = self._closing.wait(LOOK_EVERY_S)
             for id, process in list(self._processes.items()):
-                if closing or self._jobs.is_cancelled(id):
+                if closing:
                     process.end()
+                elif self._jobs.is_cancelled(id):
+                    process.cancel()
             if closing:
                 time.sleep(LOOK_EVERY_S)
             elif time.monotonic() - cleaned > CLEAN_EVERY_S:
@@ -141,7 +144,7 @@ class JobRunner:
             "address": self._address,
         }
         process = subprocess.Popen(
-            [sys.executable, "-m", "pipeline.server.job_process", json.dumps(wanted)],
+            [sys.executable, "-m", "pipeline.server.job_process"],
             # The process ends itself when this pipe is closed, as it is when the server dies.
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -151,7 +154,10 @@ class JobRunner:
             # While it lives, no other server runs the job.
             pass_fds=[held.fileno()],
         )
-        self._processes[job.id] = running = _Process(process)
+        running = _Process(process, live=is_camera(job.source))
+        # Not as an argument, which every user could read: the address may hold a login.
+        running.send(json.dumps(wanted))
+        self._processes[job.id] = running
         if self._closing.is_set():
             running.end()
         saved = 0.0
@@ -184,9 +190,24 @@ class JobRunner:
 class _Process:
     """The process of a job."""
 
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self._process = process
+    def __init__(self, process: subprocess.Popen[str], *, live: bool) -> None:
+        self._process, self._live = process, live
         self._interrupted: float | None = None
+        self._camera_ended = False
+
+    def send(self, line: str) -> None:
+        """Write a line to its standard input, unless it has ended."""
+        assert self._process.stdin is not None
+        with suppress(OSError, ValueError):
+            os.write(self._process.stdin.fileno(), f"{line}\n".encode())
+
+    def cancel(self) -> None:
+        """End it; a camera is only stopped, since its run could not be finished later."""
+        if not self._live:
+            self.end()
+        elif not self._camera_ended:
+            self._camera_ended = True
+            self.send("")
 
     def end(self) -> None:
         """Interrupt it; kill it if it still runs when called again after `STOP_S`."""

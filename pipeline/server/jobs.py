@@ -27,6 +27,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from pipeline.atomic import creating, disk_errors, flush_to_disk, write_text
 from pipeline.errors import OutputError
+from pipeline.sources import mask
 from pipeline.storage import clean_name
 
 __all__ = ["Job", "Jobs", "State"]
@@ -89,7 +90,8 @@ class Jobs:
         self._jobs = folder / FOLDER / "jobs"
         for path in (self.uploads, self._jobs):
             with creating(path):
-                path.mkdir(parents=True, exist_ok=True)
+                # The address of a job may hold a login.
+                path.mkdir(0o770, parents=True, exist_ok=True)
         self._over: dict[str, Job] = {}
         """Jobs that have ended, which never change again."""
 
@@ -226,7 +228,7 @@ class Jobs:
         """Write a job that is over, and delete what only its run needed."""
         # In this order, so that all events are there once the job is over.
         self.tell(job, {"event": "state", "state": job.state, "error": job.error})
-        self.save(job)
+        self.save(job.model_copy(update={"source": mask(job.source)}))
         leftovers = [self._jobs / f"{job.id}.{kind}" for kind in ("cancel", "lock")]
         if Path(job.source).parent == self.uploads:
             leftovers.append(Path(job.source))

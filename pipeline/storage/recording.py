@@ -16,7 +16,6 @@ later are kept.
 from __future__ import annotations
 
 import datetime
-import fcntl
 import json
 import os
 import shutil
@@ -30,6 +29,7 @@ from pipeline.atomic import creating, write_text
 from pipeline.contract.recording import NEWEST
 from pipeline.errors import DiskFull, OutputError
 from pipeline.sources import mask
+from pipeline.storage.locks import lock
 from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
 
 __all__ = ["LATEST", "Limit", "Pruned", "Recording", "disk_bytes"]
@@ -91,14 +91,12 @@ class Recording:
             self._load()
         with creating(path):
             self._file.parent.mkdir(parents=True, exist_ok=True)
-            self._held = (self._file.parent / "lock").open("w")
-        try:
-            fcntl.flock(self._held, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            self._held.close()
+            held = lock(self._file.parent / "lock")
+        if held is None:
             raise OutputError(
                 f"another reel3d records into {path}; choose another folder with --out"
-            ) from None
+            )
+        self._held = held
         # On a full disk, an earlier recording must be able to delete its oldest part first.
         if not self._file.exists():
             self._save()

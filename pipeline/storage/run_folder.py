@@ -17,7 +17,6 @@ only that stage and those after it run again.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -44,6 +43,7 @@ from pipeline.contract import Message, Places, messages
 from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
+from pipeline.storage.locks import is_locked, lock
 from pipeline.telemetry import Meter, meter_from_dict
 
 __all__ = ["Entry", "RunFolder", "clean_name", "fingerprint", "free_folder"]
@@ -158,15 +158,12 @@ class RunFolder:
 
     def _lock(self) -> None:
         """Lock the folder against other reel3d processes until this one ends or calls `close`."""
-        self._held = (self._state / "lock").open("w")
-        try:
-            fcntl.flock(self._held, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            self._held.close()
+        if (held := lock(self._state / "lock")) is None:
             raise OutputError(
                 f"another reel3d is working on {self.path}; wait for it, or choose another "
                 "folder with --out"
-            ) from None
+            )
+        self._held = held
 
     def close(self) -> None:
         """Release the folder for other processes."""
@@ -239,19 +236,14 @@ class RunFolder:
     @property
     def readable(self) -> bool:
         """Whether it holds a run that `finished` opens with `or_running`."""
+        if (self._state / RECORDING).is_file():
+            return False
         return self.busy or (self.path / "manifest.json").is_file() or is_live(self.path)
 
     @property
     def busy(self) -> bool:
         """Whether a process is currently using the folder."""
-        try:
-            with (self._state / "lock").open() as lock:
-                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-        except OSError:
-            return False
-        return False
+        return is_locked(self._state / "lock")
 
     def advice(self, option: str) -> str:
         """Return how to get a result that needs the source again, with an option that makes it."""

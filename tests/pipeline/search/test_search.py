@@ -400,3 +400,11 @@ def test_an_object_at_rest_is_found_by_its_name(tmp_path: Path) -> None:
     assert found.moments[0].position == pytest.approx((0.1, 0.2, 3.0))
     assert found.moments[0].events == ("folding chair",)
     assert pipeline.open(folder).objects.label == ("folding chair",)
+
+
+def test_a_listed_run_that_has_failed_since_is_left_out(tmp_path: Path) -> None:
+    question = Question(text="red")
+    with pytest.raises(UsageError, match="holds no complete run"):
+        search([tmp_path], question)
+    (note,) = search([tmp_path], question, listed=True).notes
+    assert note.startswith(f"left out: {tmp_path} holds no complete run")

@@ -298,10 +298,11 @@ def test_a_camera_goes_on_after_a_restart_and_its_recording_is_kept(
         old.close()
         (run / "events.jsonl").write_text("recorded")
         wanted |= {"out": str(run), "options": options, "address": None}
-        words = [sys.executable, "-m", "pipeline.server.job_process", json.dumps(wanted)]
+        words = [sys.executable, "-m", "pipeline.server.job_process"]
         pipe = subprocess.PIPE
         with subprocess.Popen(words, cwd=ROOT, stdin=pipe, stdout=pipe, text=True) as job:
             assert job.stdout is not None
+            print(json.dumps(wanted), file=job.stdin, flush=True)
             assert "is kept as the run yard-interrupted" in job.stdout.read()
     assert (tmp_path / "yard-interrupted" / "events.jsonl").read_text() == "recorded"
     assert (run / "manifest.json").is_file()
@@ -320,6 +321,31 @@ def test_a_job_is_cancelled(tmp_path: Path, short_film: Path) -> None:
         time.sleep(0.5)
         assert server.client.get(f"/api/jobs/{job['id']}").json()["state"] == "cancelled"
         assert not (tmp_path / "a" / "manifest.json").exists()
+    finally:
+        server.stop()
+
+
+@pytest.mark.slow
+def test_a_canceled_camera_is_finished_and_its_login_is_not_kept(
+    tmp_path: Path, short_film: Path
+) -> None:
+    server = Served(tmp_path)
+    try:
+        with Loopback(short_film) as camera:
+            source = camera.url().replace("://", "://me:S3CRET@")
+            wanted = {"source": source, "name": "yard", "preset": "understand"}
+            id = server.client.post("/api/jobs", json=wanted).json()["id"]
+            while server.job(id, "running")["reached_s"] < 1:
+                time.sleep(0.1)
+            children = psutil.Process(server.process.pid).children(recursive=True)
+            assert not any("S3CRET" in " ".join(child.cmdline()) for child in children)
+            assert "not finished" in server.client.get("/api/runs/yard/view").text
+            server.client.post(f"/api/jobs/{id}/cancel")
+            file, end = tmp_path / ".reel3d-server" / "jobs" / f"{id}.json", time.monotonic() + 60
+            while '"cancelled"' not in file.read_text() and time.monotonic() < end:
+                time.sleep(0.1)
+        assert server.client.get("/api/runs/yard").json()["exit_code"] == 0
+        assert "S3CRET" not in file.read_text()
     finally:
         server.stop()
 
