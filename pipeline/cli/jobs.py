@@ -237,6 +237,14 @@ def _cancel(options: argparse.Namespace, console: Console) -> int:
     server = _open(options, console)
     server.stop(options.job)
     until = time.monotonic() + CANCEL_S
+    job = server.info(options.job)
+    if job.metadata.get("live") == "true" and not job.status.is_terminal():
+        name = escape(options.job)
+        console.print(
+            f"{name} stops its cameras and finishes its runs; see `reel3d logs {name} --follow`",
+            soft_wrap=True,
+        )
+        return 0
     while not (job := server.info(options.job)).status.is_terminal():
         if time.monotonic() > until:
             raise UsageError(

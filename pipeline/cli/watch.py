@@ -24,7 +24,7 @@ from pipeline.cli.shared_options import add_license_option, add_runner_options
 from pipeline.cli.standard_streams import print_line
 from pipeline.config import is_override, load, presets
 from pipeline.errors import PartNotMade, UsageError
-from pipeline.sources import is_camera, mask, plain_path
+from pipeline.sources import IMAGE_SUFFIXES, is_camera, mask, plain_path
 from pipeline.telemetry import Receiver
 
 __all__ = ["add_watch"]
@@ -173,6 +173,8 @@ def _check(uri: str, *, as_live: bool) -> None:
         )
     if Path(uri).is_dir():
         raise UsageError(f"{uri} is a folder; --as-live plays video files")
+    if Path(uri).suffix.lower() in IMAGE_SUFFIXES:
+        raise UsageError(f"{mask(uri)} names images; --as-live plays video files")
 
 
 def _report(console: Console, text: str) -> None:

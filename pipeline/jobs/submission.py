@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from pipeline.errors import SourceError, UsageError
-from pipeline.sources import mask, secret_in
+from pipeline.sources import is_camera, mask, secret_in
 
 __all__ = ["CLUSTER", "Order", "absolute", "checkout", "new_id", "pack"]
 
@@ -40,6 +40,8 @@ LONGEST_LINE_BYTES = 120_000
 
 STOP_WAIT_S = 20
 """Time for a canceled run to save its state before it is killed."""
+FINISH_WAIT_S = 24 * 3600
+"""The same for the run of a camera, which is finished instead."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,6 +93,11 @@ class Order:
         return line
 
     @property
+    def live(self) -> bool:
+        """Whether all sources are cameras; files would keep a canceled job running."""
+        return all(map(is_camera, self.sources))
+
+    @property
     def metadata(self) -> dict[str, str]:
         """Metadata that `status` shows; text only, as Ray requires."""
         shown = [mask(source) for source in self.sources[:20]]
@@ -98,6 +105,7 @@ class Order:
             "reel3d": self.version,
             "sources": json.dumps(shown),
             "source_count": str(len(self.sources)),
+            "live": json.dumps(self.live),
             "out": self.out,
             "user": _user(),
             "priority": str(self.priority),
@@ -110,7 +118,7 @@ class Order:
             "REEL3D_JOB": self.job,
             # Same as Ctrl-C: the run stops so that `--resume` can continue it.
             "RAY_JOB_STOP_SIGNAL": "SIGINT",
-            "RAY_JOB_STOP_WAIT_TIME_S": str(STOP_WAIT_S),
+            "RAY_JOB_STOP_WAIT_TIME_S": str(FINISH_WAIT_S if self.live else STOP_WAIT_S),
         }
         environment: dict[str, Any] = {"env_vars": env_vars}
         if package is not None:

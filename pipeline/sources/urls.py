@@ -63,6 +63,8 @@ CAMERA_USER = re.compile(
     r"(rtsps?://)[^\s/?#\[]*?:(?!\d{1,5}[/?][^\s@]*=)[^\s@]*@(?:[^\s@=]*@)*", re.IGNORECASE
 )
 """The same for a camera, also if it begins like a port: its path only has an `@` in a value."""
+MISTYPED_USER = re.compile(r"^((?:rtsps?:?/+)?)[^\s/:@]+:[^\s/]*@", re.IGNORECASE)
+"""The login of an address whose scheme is missing or incomplete."""
 
 
 def scheme(uri: str) -> str:
@@ -79,7 +81,7 @@ def is_camera(uri: str) -> bool:
 def mask(uri: str) -> str:
     """Return the URL with its login and the secret values of its path and query as `***`."""
     if not scheme(uri):
-        return uri
+        return MISTYPED_USER.sub(r"\1***@", uri)
     uri = _without_odd_login(uri)
     if is_camera(uri):
         uri = IN_PATH.sub(r"\1=***", uri)

@@ -159,6 +159,10 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
         other = "differs from its config.yaml, or was made by another version of reel3d"
         lack = other if changed else "is missing"
         why = f"its frames cannot be read again for {first.name}, which {lack}"
+        if planned_stages[0].name not in folder.entries:
+            ended = any(name.startswith("decode/") for name in folder.entries)
+            own = f"these options are not its own (--config {folder.path / 'config.yaml'})"
+            why = own if ended else "it was interrupted while it was recording"
     elif any(_has_dropped(folder) or (entry and entry.artifacts) for entry in archives):
         why = "these options would remove the places that the camera has left"
     else:

@@ -70,7 +70,13 @@ class Model(Stage[Config]):
         """
         if is_camera(source.uri):
             if scheme(source.uri):
-                source = replace(source, uri=with_login(source.uri))
+                try:
+                    source = replace(source, uri=with_login(source.uri))
+                except ValueError:
+                    raise SourceError(
+                        f"{source.shown} is not a valid address; in a password, write [ and ] as "
+                        "%5B and %5D"
+                    ) from None
             self._reader = CameraReader(source, self.config, self, self._passed, self._stopped)
             return self._reader
         if scheme(source.uri):

@@ -26,12 +26,14 @@ import pytest
 
 from pipeline.cli import jobs
 from pipeline.cli.main import main
+from pipeline.contract.event_feed import FEED
 from pipeline.errors import SourceError, UsageError
 from pipeline.jobs import client as job_server
 from pipeline.jobs import preflight, submission
 from pipeline.jobs.status import exit_code, reason
 from pipeline.jobs.submission import Order, absolute, pack
 from tests.support.paths import ROOT
+from tests.support.rtsp_server import Loopback
 
 Say = pytest.CaptureFixture[str]
 Command = Callable[..., tuple[int, str, str]]
@@ -214,6 +216,19 @@ def test_a_running_job_is_canceled(command: Command, tmp_path: Path) -> None:
     # As by Ctrl-C, not by a kill: the run had the time to end in order.
     assert "interrupted" in command("logs", job)[1]
     assert command("logs", job, "--follow")[0] == 130
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("local_runner")
+def test_a_canceled_camera_is_finished(command: Command, tmp_path: Path, short_film: Path) -> None:
+    with Loopback(short_film) as camera:
+        code, out, err = command("submit", camera.url(), "--out", tmp_path / "yard", *UNDERSTAND)
+        assert code == 0, err
+        _await((tmp_path / "yard" / FEED).is_file, 150)
+        code, _, err = command("cancel", job := out.strip())
+        assert (code, "stops its cameras and finishes its runs" in err) == (0, True)
+        command("logs", job, "--follow")
+    assert (tmp_path / "yard" / "manifest.json").is_file()
 
 
 @pytest.mark.slow
