@@ -55,6 +55,10 @@ class Assembler:
                 mask = before
             self._overlays[frames.shot] = mask
 
+    def keep_shots(self, shots: set[int]) -> None:
+        """Release the overlays of all other shots."""
+        self._overlays = {shot: mask for shot, mask in self._overlays.items() if shot in shots}
+
     def frame(self, frames: Frames, t: int, masks: Masks | None) -> CandidateFrame:
         """Return frame t of that clip, without copying its pixels."""
         height, width = frames.images.shape[1:3]

@@ -155,6 +155,8 @@ class Model(Stage[Config]):
             camera has come to rest or was lost.
         """
         self._assembler.begin_clip(frames, overlay)
+        if frames.shot != self._shot:
+            self._assembler.keep_shots({frames.shot, *(frame.shot for frame in self._held())})
         for t in range(len(frames.images)):
             if frames.index[t] <= self._last_index:
                 continue
@@ -231,8 +233,7 @@ class Model(Stage[Config]):
 
     def snapshot(self) -> dict[str, Any]:
         """Return the frames in memory, each once, and the position in the stream."""
-        passed = self._growing.held()
-        frames = list(dict.fromkeys((*self._all, *passed, *self._keyframes, *self._candidates)))
+        frames = self._held()
         place = {frame: n for n, frame in enumerate(frames)}
         followed = (*self._keyframes[-1:], *self._candidates)
         return {
@@ -264,6 +265,11 @@ class Model(Stage[Config]):
         self._last_index = state["last_index"]
         self._growing.restore(state["growing"], frames)
         self._warned = state["warned"]
+
+    def _held(self) -> list[CandidateFrame]:
+        """Return the frames in memory, each once."""
+        passed = self._growing.held()
+        return list(dict.fromkeys((*self._all, *passed, *self._keyframes, *self._candidates)))
 
     def _follow(self, flow: Array, confidence: Array) -> None:
         for frame in (*self._keyframes[-1:], *self._candidates):

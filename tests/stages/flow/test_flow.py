@@ -188,8 +188,9 @@ def test_the_error_on_rubberwhale_is_bounded(
 
 @pytest.mark.parametrize("preset", ["ultrafast", "fast", "medium"])
 def test_low_images_do_not_crash_dis(preset: str) -> None:
-    flow = opened("flow", "dis", preset=preset)
     for height in (12, 20, 31, 32):
         for width in (12, 40, 100, 320, 500):
+            # DIS keeps the parameters that it has chosen for a small image.
+            flow = opened("flow", "dis", preset=preset)
             images = np.stack([texture(height, width, 1)] * 2)
             assert np.abs(flow.process(clip_of(images)).flow).max() < 0.5

@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 import pytest
 
-from pipeline.contract import Context, Frames, Keyframes, Masks, Metric, Motion, Warn
+from pipeline.contract import Context, Frames, Keyframes, Masks, Metric, Motion, Overlay, Warn
 from pipeline.errors import PartNotMade
 from stages.keyframe import every, parallax
 from stages.keyframe._tracks import PointTracks
@@ -332,3 +332,15 @@ def test_a_snapshot_holds_a_familiar_frame_that_was_thinned_out():
         images = np.stack([wall[:, x : x + W] for x in left[frames.index]])
         stage.process(replace(frames, images=images), motion)
         assert stage.snapshot()["frames"]
+
+
+def test_overlays_of_shots_without_keyframes_are_released():
+    """A camera with a clock in its picture, which is lost again and again."""
+    stage = parallax.Model(parallax.Config(max_keyframes=24, drop_oldest=True))
+    stage.open(Context(grows=True))
+    for frames, motion in clips(0.0, 400, shot_of=np.arange(400) // 2):
+        clock = np.zeros((H, W), bool)
+        clock[:5, : 1 + frames.shot % 9] = True
+        stage.process(frames, motion, overlay=Overlay(clip=frames.clip, mask=clock))
+    assert len(stage.snapshot()["overlays"]) < 30
+    assert stage.finish().masks[:, 0, 0].all()
