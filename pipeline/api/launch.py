@@ -314,7 +314,7 @@ def make_source(uri: str, taken: Sequence[str] = ()) -> Source:
             stem = clean_name(stem + with_port.removeprefix(host))
     else:
         # A folder keeps its whole name, dots included.
-        path = Path(uri)
+        path = Path(shown)
         stem = clean_name(path.resolve().name if path.is_dir() else path.stem)
     shown = "".join(c if c.isprintable() else repr(c)[1:-1] for c in shown)
     name, number = stem, 2

@@ -40,7 +40,7 @@ LONGEST_LINE_BYTES = 120_000
 
 STOP_WAIT_S = 20
 """Time for a canceled run to save its state before it is killed."""
-FINISH_WAIT_S = 24 * 3600
+FINISH_WAIT_S = 3600
 """The same for the run of a camera, which is finished instead."""
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from pipeline.scheduling.dataflow import Dataflow
+from pipeline.scheduling.growing_place import grows
 from pipeline.scheduling.tasks import StageState
 from pipeline.storage import JournalState
 from pipeline.worker import ClipMetadata
@@ -39,8 +40,8 @@ def fast_forward(
     stateful = [s for s in working if s.kind == "stateful" and s.name not in restarted]
     # A stage that makes the states of a growing place may have dropped keyframes whose state was
     # still on its way, and states are not saved: it starts from the beginning.
-    feeds = dataflow.growing.feeds
-    taken = {stage.name: set(() if feeds(stage) else snapshots_of(stage)) for stage in stateful}
+    again = [s for s in stateful if grows(dataflow.stages) and dataflow.growing.feeds(s)]
+    taken = {stage.name: set(() if stage in again else snapshots_of(stage)) for stage in stateful}
     snapshots: dict[str, int] = {}
     while clips:
         found = {s.name: _snapshot(taken[s.name], _unaffected(state, s), clips) for s in stateful}

@@ -375,7 +375,10 @@ def create_app(settings: Settings) -> FastAPI:
 
     @app.post("/api/jobs/{id}/cancel", dependencies=guarded, responses=refused(404))
     def cancel(id: str) -> Job:
-        """Cancel a job; what it has made stays, and the run of a camera is finished."""
+        """Cancel a job; what it has made stays.
+
+        A camera is stopped, and its job runs until the run is finished or it is cancelled again.
+        """
         return _there(jobs.cancel(id), "job")
 
     @app.get(
@@ -414,7 +417,7 @@ def create_app(settings: Settings) -> FastAPI:
     @app.get("/api/runs", dependencies=guarded, responses=refused())
     def runs() -> list[str]:
         """Return the names of the runs, also of those that are still being written."""
-        return sorted(path.name for path in settings.folder.iterdir() if RunFolder(path).readable)
+        return [path.name for path in _runs(settings.folder)]
 
     @app.get("/api/runs/{name}", dependencies=guarded, responses=refused(404))
     def one_run(name: str) -> RunInfo:
@@ -487,7 +490,7 @@ def create_app(settings: Settings) -> FastAPI:
         if wanted.runs:
             folders = [_run(settings.folder, name) for name in wanted.runs]
         else:
-            folders = [path for path in settings.folder.iterdir() if RunFolder(path).readable]
+            folders = _runs(settings.folder)
         found = search(
             folders,
             Question(text=wanted.text),
@@ -537,6 +540,13 @@ def _there(job: Job | None, what: str) -> Job:
     if job is None:
         raise HTTPException(404, f"there is no such {what}")
     return job
+
+
+def _runs(folder: Path) -> list[Path]:
+    """Return the runs in a folder; a link to one of them, such as `latest`, is not another."""
+    found = sorted(path for path in folder.iterdir() if RunFolder(path).readable)
+    real = {path.resolve() for path in found if not path.is_symlink()}
+    return [path for path in found if not path.is_symlink() or path.resolve() not in real]
 
 
 def _run(folder: Path, name: str) -> Path:

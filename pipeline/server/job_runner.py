@@ -83,7 +83,7 @@ class JobRunner:
         while not closing or self._processes:
             closing = self._closing.wait(LOOK_EVERY_S)
             for id, process in list(self._processes.items()):
-                if closing:
+                if closing or self._jobs.is_aborted(id):
                     process.end()
                 elif self._jobs.is_cancelled(id):
                     process.cancel()
@@ -132,6 +132,9 @@ class JobRunner:
                 job.state = STATES.get(code, "failed")
                 if job.state == "failed" and not job.error:
                     job.error = f"its process ended with code {code}"
+        lacks_end = not (self._jobs.folder / job.name / "manifest.json").is_file()
+        if job.state == "cancelled" and is_camera(job.source) and job.reached_s and lacks_end:
+            job.error = job.error or "its run was interrupted before it was finished"
         self._jobs.end(job)
 
     def _process(self, job: Job, held: IO[bytes]) -> int:

@@ -6,6 +6,7 @@ Several servers can share them, and a restart loses none. A job consists of thes
 - `ID.json`: the job, as last written by the server that runs it;
 - `ID.events`: its latest events, one JSON object per line;
 - `ID.cancel`: exists once it has been cancelled, until it has ended;
+- `ID.abort`: the same once it has been cancelled twice;
 - `ID.lock`: locked by the server that runs it and by the process of its run.
 """
 
@@ -16,6 +17,7 @@ import json
 import os
 import re
 import secrets
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -27,7 +29,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from pipeline.atomic import creating, disk_errors, flush_to_disk, write_text
 from pipeline.errors import OutputError
-from pipeline.sources import mask
+from pipeline.sources import is_camera, mask
 from pipeline.storage import clean_name
 
 __all__ = ["Job", "Jobs", "State"]
@@ -90,8 +92,10 @@ class Jobs:
         self._jobs = folder / FOLDER / "jobs"
         for path in (self.uploads, self._jobs):
             with creating(path):
-                # The address of a job may hold a login.
-                path.mkdir(0o770, parents=True, exist_ok=True)
+                path.mkdir(parents=True, exist_ok=True)
+        # The address of a job may hold a login. Only the owner of the folder may change this.
+        with suppress(OSError):
+            self._jobs.chmod(self._jobs.stat().st_mode & ~stat.S_IRWXO)
         self._over: dict[str, Job] = {}
         """Jobs that have ended, which never change again."""
 
@@ -145,7 +149,9 @@ class Jobs:
         # In this order, since that file is deleted after the state was written.
         cancelled = id not in self._over and self.is_cancelled(id)
         job = self._read(id)
-        if job is not None and not job.over and cancelled:
+        # The run of a camera is finished first.
+        finishes = job is not None and job.state == "running" and is_camera(job.source)
+        if job is not None and not job.over and cancelled and not finishes:
             job.state = "cancelled"
         return job
 
@@ -158,13 +164,18 @@ class Jobs:
         job = self.get(id)
         if job is not None and not job.over:
             with disk_errors(self._jobs):
-                (self._jobs / f"{id}.cancel").touch()
+                again = self.is_cancelled(id)
+                (self._jobs / f"{id}.{'abort' if again else 'cancel'}").touch()
             return self.get(id)
         return job
 
     def is_cancelled(self, id: str) -> bool:
         """Return whether a job that has not ended yet was cancelled."""
         return (self._jobs / f"{id}.cancel").exists()
+
+    def is_aborted(self, id: str) -> bool:
+        """Return whether it was cancelled twice."""
+        return (self._jobs / f"{id}.abort").exists()
 
     def events(self, id: str, start: int = 0) -> tuple[list[dict[str, Any]], int]:
         """Return the events of a job from a position in its file on, and the next position."""
@@ -229,7 +240,7 @@ class Jobs:
         # In this order, so that all events are there once the job is over.
         self.tell(job, {"event": "state", "state": job.state, "error": job.error})
         self.save(job.model_copy(update={"source": mask(job.source)}))
-        leftovers = [self._jobs / f"{job.id}.{kind}" for kind in ("cancel", "lock")]
+        leftovers = [self._jobs / f"{job.id}.{kind}" for kind in ("cancel", "abort", "lock")]
         if Path(job.source).parent == self.uploads:
             leftovers.append(Path(job.source))
         for path in leftovers:

@@ -63,7 +63,7 @@ CAMERA_USER = re.compile(
     r"(rtsps?://)[^\s/?#\[]*?:(?!\d{1,5}[/?][^\s@]*=)[^\s@]*@(?:[^\s@=]*@)*", re.IGNORECASE
 )
 """The same for a camera, also if it begins like a port: its path only has an `@` in a value."""
-MISTYPED_USER = re.compile(r"^((?:rtsps?:?/+)?)[^\s/:@]+:[^\s/]*@", re.IGNORECASE)
+ANY_USER = re.compile(r"(?<![^\s/])[^\s/:@]+:\S*@")
 """The login of an address whose scheme is missing or incomplete."""
 
 
@@ -81,8 +81,9 @@ def is_camera(uri: str) -> bool:
 def mask(uri: str) -> str:
     """Return the URL with its login and the secret values of its path and query as `***`."""
     if not scheme(uri):
-        return MISTYPED_USER.sub(r"\1***@", uri)
-    uri = _without_odd_login(uri)
+        # What names no file may be a mistyped address.
+        return uri if os.path.lexists(uri) else IN_PATH.sub(r"\1=***", ANY_USER.sub("***@", uri))
+    uri = _without_odd_login(re.sub(r"(?i)^(rtsps?://)/+[^/:@]+:\S*@", r"\1/***@", uri))
     if is_camera(uri):
         uri = IN_PATH.sub(r"\1=***", uri)
     try:

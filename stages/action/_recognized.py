@@ -124,6 +124,7 @@ class Recognized:
         going = {label: n for n, label in enumerate(scores.label) if label in self._open}
         for label in [name for name in self._open if going.get(name, -1) not in alive]:
             self._close(label)
+        self._divide()
         for n in sorted(alive):
             label = scores.label[n]
             if label not in self._open:
@@ -133,12 +134,21 @@ class Recognized:
                     label=label, model=scores.model, start_ns=start_ns, end_ns=start_ns
                 )
             segment = self._open[label]
-            if options.longest_ns and segment.end_ns - segment.start_ns >= options.longest_ns:
-                self._close(label)
-                segment = self._open[label] = replace(segment, start_ns=segment.end_ns, area=0.0)
             segment.area += float(score[n]) * (end_ns - segment.end_ns)
             segment.end_ns = end_ns
         self._until_ns = end_ns
+
+    def _divide(self) -> None:
+        """End the open segments if one is too long, and continue them as new ones.
+
+        They end together, since parts that are shifted would not suppress one another.
+        """
+        longest_ns, shortest_ns = self._options.longest_ns, self._options.recognized_s * 1e9
+        parts = [s for s in self._open.values() if s.end_ns - s.start_ns >= shortest_ns]
+        if longest_ns and any(s.end_ns - s.start_ns >= longest_ns for s in parts):
+            for part in parts:
+                self._close(part.label)
+                self._open[part.label] = replace(part, start_ns=part.end_ns, area=0.0)
 
     def _close(self, label: str) -> None:
         segment = self._open.pop(label)

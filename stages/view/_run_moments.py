@@ -12,6 +12,7 @@ import av
 import numpy as np
 import numpy.typing as npt
 
+from pipeline.contract.places import PLACES
 from pipeline.errors import UsageError
 from stages._rendering.run_cameras import RunCameras
 from stages._rendering.scene import read_trajectory
@@ -23,7 +24,7 @@ VIDEOS = {"flow": "flow.mp4", "depth": "depth.mp4"}
 TRAJECTORY = "trajectory.tum"
 MOST_EVENT_BYTES = 1 << 26
 AROUND_S = 2.0
-"""Time before the first picture of a place, and after its last, in which it is shown."""
+"""How much nearer in time a keyframe of another place must be for the camera to have been there."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +46,9 @@ class RunMoments:
         """Read what is small of a run and of one of its places; videos are read at each call."""
         self._place = place
         self._videos = {"flow": folder / VIDEOS["flow"], "depth": place / VIDEOS["depth"]}
+        others = (one for one in (folder, *(folder / PLACES).glob("*")) if one != place)
+        self._elsewhere = np.concatenate([np.zeros(0), *map(_pose_times, others)])
+        """Times of the keyframes of the other places."""
         self._events: list[tuple[float, float, str]] = []
         with suppress(OSError, ValueError, TypeError, KeyError):
             path = folder / "events.jsonl"
@@ -62,11 +66,12 @@ class RunMoments:
     def at(self, time_s: float, cameras: RunCameras | None) -> ShownMoment:
         """Return what is known of a time."""
         times = self._times(cameras)
-        there = len(times) > 0 and times[0] - AROUND_S <= time_s <= times[-1] + AROUND_S
-        nearest = int(np.abs(times - time_s).argmin()) if there else None
+        own_s, other_s = (np.abs(t - time_s).min(initial=np.inf) for t in (times, self._elsewhere))
+        there = not len(times) or own_s <= other_s + AROUND_S
+        nearest = int(np.abs(times - time_s).argmin()) if there and len(times) else None
         pictures: dict[str, npt.NDArray[np.uint8]] = {}
         for name, path in self._videos.items():
-            picture = _frame_at(path, time_s) if there or name == "flow" or not len(times) else None
+            picture = _frame_at(path, time_s) if there or name == "flow" else None
             if picture is not None:
                 pictures[name] = picture
         lasting = [event for event in self._events if event[0] <= time_s < event[1]]
@@ -74,13 +79,16 @@ class RunMoments:
 
     def _times(self, cameras: RunCameras | None) -> npt.NDArray[np.float64]:
         """Return the times of the posed keyframes; none if the files do not fit together."""
-        path = self._place / TRAJECTORY
-        if cameras is not None and path.is_file():
-            # The scene reports a damaged file.
-            with suppress(UsageError):
-                if len(times := read_trajectory(path)[0]) == len(cameras.index):
-                    return times
-        return np.zeros(0)
+        times = _pose_times(self._place)
+        return times if cameras is not None and len(times) == len(cameras.index) else np.zeros(0)
+
+
+def _pose_times(place: Path) -> npt.NDArray[np.float64]:
+    """Return the times of a trajectory; none if it is missing or damaged, as the scene reports."""
+    with suppress(UsageError):
+        if (place / TRAJECTORY).is_file():
+            return read_trajectory(place / TRAJECTORY)[0]
+    return np.zeros(0)
 
 
 def _frame_at(path: Path, time_s: float) -> npt.NDArray[np.uint8] | None:

@@ -8,7 +8,7 @@ import viser
 
 from pipeline.contract.places import EARLIER, JOINED, PLACES
 from pipeline.contract.recording import NEWEST, newest_part
-from stages.view._run_panel import MAIN, RunPanel
+from stages.view._run_panel import MAIN, MANIFEST, RunPanel
 from stages.view._run_scene import RunScene
 
 __all__ = ["RunPage"]
@@ -50,9 +50,11 @@ class RunPage:
         """Show the current state; start over if another place was chosen or a part has begun."""
         root = newest_part(self._source).resolve()
         # A run folder may have any name, and lie in a folder of any name.
-        if not (root / CONFIG).is_file() and (root.parent.name == PLACES or root.name == JOINED):
-            run = root.parent if root.name == JOINED else root.parents[1]
-            root, self._place = run, self._place or root.name
+        named = root.name.removeprefix(EARLIER).isdecimal() and root.parent.name == PLACES
+        if (named or root.name == JOINED) and not (root / CONFIG).is_file():
+            run = root.parents[1] if named else root.parent
+            if any((run / sign).is_file() for sign in (CONFIG, MANIFEST)):
+                root, self._place = run, self._place or root.name
         place = root if self._place in (None, MAIN) else root / PLACES / self._place
         if self._place == JOINED:
             place = root / JOINED

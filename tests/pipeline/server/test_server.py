@@ -340,12 +340,19 @@ def test_a_canceled_camera_is_finished_and_its_login_is_not_kept(
             children = psutil.Process(server.process.pid).children(recursive=True)
             assert not any("S3CRET" in " ".join(child.cmdline()) for child in children)
             assert "not finished" in server.client.get("/api/runs/yard/view").text
-            server.client.post(f"/api/jobs/{id}/cancel")
-            file, end = tmp_path / ".reel3d-server" / "jobs" / f"{id}.json", time.monotonic() + 60
-            while '"cancelled"' not in file.read_text() and time.monotonic() < end:
-                time.sleep(0.1)
+            assert server.client.post(f"/api/jobs/{id}/cancel").json()["state"] == "running"
+            assert server.job(id, "cancelled")["error"] == ""
         assert server.client.get("/api/runs/yard").json()["exit_code"] == 0
-        assert "S3CRET" not in file.read_text()
+        jobs = tmp_path / ".reel3d-server" / "jobs"
+        assert "S3CRET" not in (jobs / f"{id}.json").read_text()
+        assert not jobs.stat().st_mode & 0o007
+        with Loopback(short_film) as camera:
+            id = server.client.post("/api/jobs", json={"source": camera.url()}).json()["id"]
+            while server.job(id, "running")["reached_s"] < 1:
+                time.sleep(0.1)
+            for _ in range(2):
+                server.client.post(f"/api/jobs/{id}/cancel")
+            assert "interrupted" in server.job(id, "cancelled")["error"]
     finally:
         server.stop()
 

@@ -150,3 +150,6 @@ def test_motion_tells_what_was_recognized_beside_what_the_camera_does() -> None:
 def test_a_label_that_goes_on_is_reported_in_parts() -> None:
     clips = [scores([(t, t + 1, [0.4 if t else 0.9])]) for t in range(7)]
     assert segments(clips, longest_s=3) == [(0, 3, "a"), (3, 6, "a"), (6, 7, "a")]
+    assert segments(clips, longest_s=3, recognized_s=5) == [(0, 5, "a")]
+    clips = [scores([(t, t + 1, [0.9, 0.6 * (t >= 3)])], ("a", "b")) for t in range(32)]
+    assert {label for _, _, label in segments(clips, longest_s=8)} == {"a"}

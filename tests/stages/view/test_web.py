@@ -377,3 +377,4 @@ def test_places_times_and_another_run_can_be_chosen(server, run_folder, tmp_path
     page.update()
     assert page.panel.moment(float(later.pts_ns[3] / 1e9)).camera == 3
     assert page.panel.moment(float(views.pts_ns[3] / 1e9)).camera is None
+    assert page.panel.moment(100.0).camera == 5, "it rests there"
