@@ -110,7 +110,7 @@ class StageFailures:
         log.warning("%s: %s; it is tried again", planned.name, verdict.why)
         # What is reported about the later state replaces it.
         loss = Loss(what=planned.makes_shown, why=verdict.why, detail=verdict.detail)
-        planned.meter.losses.append(loss)
+        add_loss(planned.meter.losses, loss)
         for worker in list(pool.workers):
             if pool.kind == "place" and worker.state == "ready" and not worker.tasks:
                 self._workers.stop(worker)

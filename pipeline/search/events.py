@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -91,8 +91,9 @@ def happenings(run: Run) -> list[Happening]:
         # The last shot has no event yet, and neither has the track that continues a divided one.
         cuts.append((max((end for _, end in cuts), default=0.0), np.inf))
         no_events |= {(one, "leaves") for one in divided if one.end_s > cuts[-1][0]}
+    starts, ends = sorted(start for start, _ in cuts), sorted(end for _, end in cuts)
     for one in tracks:
-        found += _comings_and_goings(one, cuts, no_events)
+        found += _comings_and_goings(one, starts, ends, no_events)
     return found + _at_rest(run)
 
 
@@ -129,10 +130,15 @@ def _at_rest(run: Run) -> list[Happening]:
 
 
 def _comings_and_goings(
-    one: Happening, cuts: Sequence[tuple[float, float]], no_events: set[tuple[Happening, str]]
+    one: Happening,
+    starts: Sequence[float],
+    ends: Sequence[float],
+    no_events: set[tuple[Happening, str]],
 ) -> Iterable[Happening]:
-    start_s = max((start for start, _ in cuts if start <= one.start_s), default=0.0)
-    end_s = min((end for _, end in cuts if end >= one.end_s), default=one.end_s)
+    """Yield when a thing enters and leaves; `starts` and `ends` are those of the shots, sorted."""
+    before, after = bisect_right(starts, one.start_s), bisect_left(ends, one.end_s)
+    start_s = starts[before - 1] if before else 0.0
+    end_s = ends[after] if after < len(ends) else one.end_s
     for word, at_s, happens in (
         ("enters", one.start_s, one.start_s - start_s > AT_EDGE_S),
         ("leaves", one.end_s, end_s - one.end_s > AT_EDGE_S),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -31,6 +32,9 @@ MOST_BOXES = 40
 """Largest number of boxes of an object from which its position is determined."""
 MOST_LOCATED = 300
 """Largest number of matches of a run whose position is looked up, and of faint ones."""
+STALE_S = 60.0
+"""Age of a running run's features from which it is reported; they are saved less often as they
+grow, every few minutes after a day."""
 FAINT = 0.15
 """Share of the threshold from which a match counts where something has been found before."""
 
@@ -122,10 +126,19 @@ def so_far(runs: Sequence[Run]) -> list[str]:
         notes.append(
             f"{len(running)} runs are still being written: the answer covers what they have so far"
         )
+    if (age_s := max(map(_age_of_features_s, running), default=0.0)) > STALE_S:
+        notes.append(f"frames of the last {age_s / 60:.0f} min may not be searchable yet")
     if ended := [run.folder for run in runs if run.interrupted]:
         named = f"{ended[0]} was" if len(ended) == 1 else f"{len(ended)} runs were"
         notes.append(f"{named} interrupted: the last moments may be missing from the answer")
     return notes
+
+
+def _age_of_features_s(folder: Path) -> float:
+    try:
+        return time.time() - (folder / FILE).stat().st_mtime
+    except OSError:
+        return 0.0
 
 
 def _encoded(folders: Sequence[Path], notes: list[str]) -> list[Path]:
@@ -370,6 +383,13 @@ class TrackedObjects:
         return found if isinstance(found, Tracks) else None
 
     @cached_property
+    def _by_track(self) -> tuple[Array, Array]:
+        """Rows of the observations, sorted by their track, and these tracks."""
+        assert self._tracks is not None
+        order = np.argsort(self._tracks.observed_track, kind="stable")
+        return order, self._tracks.observed_track[order]
+
+    @cached_property
     def _places(self) -> list[Place]:
         return [Place(place) for place in self._run.places]
 
@@ -377,7 +397,8 @@ class TrackedObjects:
         """Add the position of an object that rests; one that moves has none."""
         if self._tracks is None:
             return moment
-        rows = np.flatnonzero(self._tracks.observed_track == track)
+        order, numbers = self._by_track
+        rows = order[np.searchsorted(numbers, track) : np.searchsorted(numbers, track, "right")]
         rows = rows[:: max(1, len(rows) // MOST_BOXES)]
         for place in self._places:
             if place.cameras is None:

@@ -15,7 +15,7 @@ from pipeline.contract import Artifact, Event, Loss, Metric, Warn
 __all__ = ["Meter", "add_loss", "forget_peak", "peak_memory_bytes"]
 
 MOST_POINTS = 500
-"""Number of points of a curve from which every second one is dropped, so that memory stays flat."""
+"""Number of points of a curve from which it is thinned, so that memory stays flat."""
 MOST_LOSSES = 1000
 """Number of losses of a stage that are listed one by one; a camera can lose a clip every second."""
 
@@ -50,7 +50,7 @@ class Meter:
             curve = self.curves.setdefault(event.name, [])
             curve.append([event.at_s, event.value])
             if len(curve) > MOST_POINTS:
-                del curve[1::2]
+                curve[:] = _thinned(curve)
         elif isinstance(event, Metric):
             self.metrics[event.name] = event.value
         elif isinstance(event, Artifact):
@@ -76,6 +76,17 @@ class Timed:
 
     def __exit__(self, *exc: Any) -> None:
         self._meter.seconds += time.perf_counter() - self._began
+
+
+def _thinned(curve: list[list[float]]) -> list[list[float]]:
+    """Return the first point of each of `MOST_POINTS / 2` equal times, and the last point."""
+    times = [at_s for at_s, _ in curve]
+    start_s = min(times)
+    step_s = (max(times) - start_s) / (MOST_POINTS // 2) or 1.0
+    first: dict[int, list[float]] = {}
+    for point in curve[:-1]:
+        first.setdefault(int((point[0] - start_s) / step_s), point)
+    return [*first.values(), curve[-1]]
 
 
 def add_loss(losses: list[Loss], loss: Loss) -> None:

@@ -265,6 +265,7 @@ def _ticks(frames: FrameTable, duration_s: float) -> Markup:
 
 def _axis(duration_s: float) -> Markup:
     steps = (0.1, 0.2, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21600)
+    steps += tuple(86400 * days for days in (0.5, 1, 2, 7, 28))
     step = next((s for s in steps if duration_s / s <= 8), steps[-1])
     marks = [
         tag("span", clock(t), style=f"left:{100 * t / duration_s:.3f}%")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +23,7 @@ __all__ = ["VIDEOS", "RunMoments", "ShownMoment"]
 VIDEOS = {"flow": "flow.mp4", "depth": "depth.mp4"}
 """Previews by name."""
 TRAJECTORY = "trajectory.tum"
-MOST_EVENT_BYTES = 1 << 26
+LONGEST_LINE = 1 << 16
 AROUND_S = 2.0
 """How much nearer in time a keyframe of another place must be for the camera to have been there."""
 
@@ -50,13 +51,12 @@ class RunMoments:
         self._elsewhere = np.concatenate([np.zeros(0), *map(_pose_times, others)])
         """Times of the keyframes of the other places."""
         self._events: list[tuple[float, float, str]] = []
-        with suppress(OSError, ValueError, TypeError, KeyError):
-            path = folder / "events.jsonl"
-            if path.stat().st_size <= MOST_EVENT_BYTES:
-                for line in path.read_text(encoding="utf-8").splitlines():
-                    row = json.loads(line)
-                    span = float(row["start_s"]), float(row["end_s"])
-                    self._events.append((*span, str(row["label"])))
+        path = folder / "events.jsonl"
+        with suppress(OSError, ValueError, TypeError, KeyError), path.open("rb") as file:
+            while line := file.readline(LONGEST_LINE):
+                row = json.loads(line)
+                span = float(row["start_s"]), float(row["end_s"])
+                self._events.append((*span, sys.intern(str(row["label"]))))
 
     def duration_s(self, cameras: RunCameras | None) -> float:
         """Return the time of the last event or pose."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import os
 import shutil
 import threading
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -236,6 +238,9 @@ def test_a_place_is_searched_while_its_run_is_written_again(
     shutil.copytree(searched.run.folder, folder)
     held = RunFolder.create(folder, resume=True)
     held.begin("{}")
+    os.utime(folder / "embeddings.parquet", (time.time() - 600,) * 2)
+    assert "frames of the last 10 min" in search([folder], question).notes[-1]
+    os.utime(folder / "embeddings.parquet")
     answer = search(find_runs([tmp_path / "runs"], or_running=True), question)
     assert answer.notes == [
         f"{folder} is still being written: the answer covers what it has so far"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from itertools import pairwise
 
 import numpy as np
 
@@ -29,6 +30,7 @@ def test_a_curve_of_days_has_both_ends_and_a_bounded_number_of_points() -> None:
     assert MOST_POINTS / 2 < len(curve) <= MOST_POINTS
     assert (curve[0], curve[-1]) == ([0, 0], [20 * MOST_POINTS, 40 * MOST_POINTS])
     assert curve == sorted(curve)
+    assert max(b[0] - a[0] for a, b in pairwise(curve)) < curve[-1][0] / 50
     assert meter.metrics == {}
     assert meter_from_dict(meter_to_dict(meter)) == meter
 
