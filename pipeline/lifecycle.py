@@ -25,7 +25,7 @@ from pipeline.errors import OutputError, Reel3dError, SourceError
 from pipeline.local import LocalRunner
 from pipeline.sources import cache as fetch
 from pipeline.storage import PlannedStage, RunFolder, fingerprint
-from pipeline.storage.plan import plan
+from pipeline.storage.plan import growth_keys, plan
 from pipeline.telemetry import Meter, ProgressListener, peak_memory_bytes
 from pipeline.version import version
 from pipeline.weights import licenses, sha256_of
@@ -128,7 +128,9 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
         ):
             done = RunResult(folder.path, finished["exit_code"], finished, did_nothing=True)
         else:
-            folder.write_facts({**folder.facts(), "source": source_hash, "shown": source.shown})
+            _warn_of_exports(folder)
+            facts = {"source": source_hash, "shown": source.shown}
+            folder.write_facts({**folder.facts(), **facts, "growth": growth_keys(planned_stages)})
             folder.begin(yaml.safe_dump(tree, sort_keys=False, allow_unicode=True))
     except BaseException:
         folder.close()
@@ -136,6 +138,15 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
     return PreparedRun(
         source, source_hash, config, chain, folder, planned_stages, done, started, began
     )
+
+
+def _warn_of_exports(folder: RunFolder) -> None:
+    """Report files that `reel3d export` has added, which a resumed run does not make again."""
+    if paths := [p for p in folder.facts().get("exported", []) if (folder.path / p).exists()]:
+        log.warning(
+            "%s: added by `reel3d export` and not renewed by this run; export again afterwards",
+            ", ".join(paths),
+        )
 
 
 def release(prepared: PreparedRun, error: BaseException | None = None) -> None:

@@ -104,6 +104,9 @@ def _write(
     finally:
         folder.clear_scratch(choice.name)
         folder.relist(written)
+    if given:
+        # From the saved messages, a resumed run would write other files.
+        folder.accept_changes(choice.name)
     done.files += [folder.path / path for path in written]
 
 

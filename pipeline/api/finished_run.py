@@ -396,7 +396,7 @@ class Run:
     @cached_property
     def _kept_depth(self) -> tuple[npt.NDArray[np.float32] | None, npt.NDArray[np.int64] | None]:
         """Depth maps [K, H, W] and frame numbers [K], as saved for `--resume`."""
-        folder = RunFolder.finished(self._root)
+        folder = RunFolder.finished(self._root, or_running=True)
         depth = folder.kept_arrays(DepthMaps, "depth", place=self.place)
         views = folder.kept_arrays(Views, "index", place=self.place)
         if depth is None or views is None:

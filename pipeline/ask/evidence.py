@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import io
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from pipeline.api import Run
 from pipeline.contract import Objects
+from pipeline.errors import UsageError
 from pipeline.search import Moment, Question, search
+from pipeline.search.pictures import picture_at, picture_times
 from pipeline.search.place import Place
 
 __all__ = ["RunEvidence", "evidence"]
@@ -131,31 +132,27 @@ def _pictures(
     run: Run, wanted_s: list[float], duration_s: float, most: int
 ) -> list[tuple[float, bytes]]:
     """Return pictures of some times, then of others spread over the video, in order of time."""
-    frames: dict[float, Path] = {}
-    for place in run.places:
-        cameras = Place(place).cameras
-        if cameras is not None and cameras.pts_ns is not None:
-            for pts_ns, name in zip(cameras.pts_ns.tolist(), cameras.names, strict=True):
-                frames[pts_ns / 1e9] = place.folder / name
-    times = sorted(frames)
+    times = picture_times(run)
     chosen: list[float] = []
     for at_s in [*wanted_s, *np.linspace(0, duration_s, max(most, 1)).tolist()]:
         left = [time for time in times if time not in chosen]
         if left and len(chosen) < most:
             chosen.append(min(left, key=lambda time: abs(time - at_s)))
-    found = [(at_s, _jpeg(frames[at_s])) for at_s in sorted(chosen)]
+    found = [(at_s, _jpeg(run, at_s)) for at_s in sorted(chosen)]
     return [(at_s, jpeg) for at_s, jpeg in found if jpeg is not None]
 
 
-def _jpeg(path: Path) -> bytes | None:
+def _jpeg(run: Run, at_s: float) -> bytes | None:
     from PIL import Image
 
     try:
-        with Image.open(path) as image:
-            small = image.convert("RGB")
-            small.thumbnail((PICTURE_PX, PICTURE_PX))
-    except (OSError, ValueError):
+        picture = picture_at(run, at_s)
+    except UsageError:
         return None
+    if picture is None:
+        return None
+    small = Image.fromarray(picture)
+    small.thumbnail((PICTURE_PX, PICTURE_PX))
     out = io.BytesIO()
     # Nothing but pixels: neither position nor camera.
     small.save(out, "JPEG", quality=QUALITY)

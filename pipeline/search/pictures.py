@@ -12,7 +12,7 @@ from pipeline.api import Run
 from pipeline.errors import UsageError
 from pipeline.search.place import FARTHEST_S, Place
 
-__all__ = ["picture_at", "read_picture"]
+__all__ = ["picture_at", "picture_times", "read_picture"]
 
 STORYBOARD = "storyboard.vtt"
 CUE = re.compile(r"(\d+):(\d\d):(\d\d\.\d+) --> .*\n(.+)#xywh=(\d+),(\d+),(\d+),(\d+)")
@@ -24,22 +24,40 @@ def picture_at(run: Run, at_s: float) -> npt.NDArray[np.uint8] | None:
 
     It is the keyframe with a pose nearest to that time, or a smaller picture of the storyboard.
     """
+    near: list[tuple[float, Path]] = []
     for part in run.places:
         place = Place(part)
         row, cameras = place.nearest(at_s), place.cameras
-        if row is not None and cameras is not None:
-            return read_picture(part.folder / cameras.names[row])
-    try:
-        cues = CUE.findall((run.folder / STORYBOARD).read_text(encoding="utf-8"))
-    except OSError:
+        if row is not None and cameras is not None and cameras.pts_ns is not None:
+            near.append((abs(cameras.pts_ns[row] / 1e9 - at_s), part.folder / cameras.names[row]))
+    if near:
+        return read_picture(min(near)[1])
+    cues = _cues(run)
+    start_s = min(cues, key=lambda start_s: abs(start_s - at_s), default=np.inf)
+    if abs(start_s - at_s) > FARTHEST_S:
         return None
-    apart_s = [abs(3600 * int(h) + 60 * int(m) + float(s) - at_s) for h, m, s, *_ in cues]
-    if not cues or min(apart_s) > FARTHEST_S:
-        return None
-    *_, name, x, y, width, height = cues[int(np.argmin(apart_s))]
+    name, x, y, width, height = cues[start_s]
     left, top = int(x), int(y)
     sheet = read_picture(run.folder / Path(name).name)
     return sheet[top : top + int(height), left : left + int(width)]
+
+
+def picture_times(run: Run) -> list[float]:
+    """Return the times of the keyframes, and of the storyboard where there are none, sorted, s."""
+    posed = (Place(part).cameras for part in run.places)
+    times_ns = [one.pts_ns for one in posed if one is not None and one.pts_ns is not None]
+    keyframes = np.concatenate([np.zeros(0), *times_ns]) / 1e9
+    others = (s for s in _cues(run) if np.abs(keyframes - s).min(initial=np.inf) > FARTHEST_S)
+    return sorted({*keyframes.tolist(), *others})
+
+
+def _cues(run: Run) -> dict[float, list[str]]:
+    """Return file, left, top, width and height of the storyboard's pictures by their time."""
+    try:
+        cues = CUE.findall((run.folder / STORYBOARD).read_text(encoding="utf-8"))
+    except OSError:
+        return {}
+    return {3600 * int(h) + 60 * int(m) + float(s): where for h, m, s, *where in cues}
 
 
 def read_picture(path: Path) -> npt.NDArray[np.uint8]:

@@ -14,20 +14,25 @@ from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes
-from pipeline.contract.places import DROPPED
+from pipeline.contract.places import DROPPED, EARLIER, JOINED, PLACES
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
-from pipeline.storage.run_folder import Entry, RunFolder
+from pipeline.storage.run_folder import Entry, RunFolder, remove
 from pipeline.telemetry import Meter
 from pipeline.weights import identity_of
 
-__all__ = ["PlannedStage", "plan"]
+__all__ = ["PlannedStage", "growth_keys", "plan"]
 
 Action = Literal["run", "replay", "skip"]
 
 GROWING_VERSION = 2
 """Like `Stage.version`, for all that is made from the keyframes of a place that grows."""
+GROWN_FILES = (
+    *(f"{PLACES}/{EARLIER}*", JOINED, "images", "sparse", "transforms.json", "trajectory.tum"),
+    *("points.ply", "mesh.ply", "objects.json", "splats.*"),
+)
+"""Patterns of what is written to the run folder while a place grows."""
 
 
 @dataclass
@@ -131,7 +136,28 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         planned.action = _action(planned.link, planned.entry, needed)
         if planned.entry is not None and planned.action != "run":
             planned.meter, planned.state = planned.entry.meter, planned.entry.state
+    _remove_other_growth(planned_stages, folder)
     return planned_stages
+
+
+def growth_keys(planned_stages: list[PlannedStage]) -> list[str]:
+    """Return the keys of the stages that compute a growing place; none if it does not grow."""
+    return [p.key for p in planned_stages if p.grows and p.link.part == 1 and p.link.ports.makes]
+
+
+def _remove_other_growth(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
+    """Remove the place that grew in an interrupted run with other options.
+
+    Its files are in no entry, since their stages have not ended.
+    """
+    before = folder.facts().get("growth")
+    if not before or before == growth_keys(planned_stages) or is_live(folder.path):
+        return
+    owned = [folder.path / a["path"] for entry in folder.entries.values() for a in entry.artifacts]
+    for pattern in GROWN_FILES:
+        for path in list(folder.path.glob(pattern)):
+            if not any(one.is_relative_to(path) for one in owned):
+                remove(path)
 
 
 def _action(link: Link, entry: Entry | None, needed: set[type]) -> Action:
@@ -149,6 +175,10 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
 
     The camera would show something else now, which would replace the recording or be mixed with it.
     """
+    for planned in planned_stages:
+        if planned.link.stage.archives:
+            # Earlier places cannot be made again, whatever the user has added or deleted there.
+            folder.accept_changes(planned.name)
     done = {planned.name: folder.done(planned.name, planned.key) for planned in planned_stages}
     needed: set[type] = set()
     runs = [p for p in reversed(planned_stages) if _action(p.link, done[p.name], needed) == "run"]

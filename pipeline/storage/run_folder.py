@@ -40,6 +40,7 @@ from pipeline.atomic import (
     write_text,
 )
 from pipeline.contract import Message, Places, messages
+from pipeline.contract.places import JOINED, PLACES
 from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
@@ -209,6 +210,10 @@ class RunFolder:
                     f"{path} holds the parts of a camera run, a run folder each; give one of them"
                     + example
                 )
+            run = path.parent if path.name == JOINED else path.parent.parent
+            inside = path.name == JOINED or path.parent.name == PLACES
+            if inside and (run / STATE).is_dir() and not folder._state.is_dir():
+                raise UsageError(f"{path} is a place of the run {run}; give that folder")
             if folder.interrupted:
                 if not or_running:
                     raise UsageError(
@@ -358,11 +363,22 @@ class RunFolder:
         manifest = self.manifest()
         if manifest is None:
             raise OutputError(f"{self.path} has lost its manifest; run the source with --resume")
+        owned = {one["path"] for entry in self.entries.values() for one in entry.artifacts}
+        if added := written.keys() - owned:
+            facts = self.facts()
+            self.write_facts(facts | {"exported": sorted({*facts.get("exported", []), *added})})
         manifest["artifacts"] = [
             *(one for one in manifest["artifacts"] if one["path"] not in written),
             *(self.describe(path, kind) for path, kind in written.items()),
         ]
         self.complete(manifest)
+
+    def accept_changes(self, name: str) -> None:
+        """Take the files of a stage for its result as they are now, so that a resume keeps them."""
+        if (entry := self.entries.get(name)) is not None:
+            there = (one for one in entry.artifacts if (self.path / one["path"]).exists())
+            entry.artifacts = [self.describe(one["path"], one["kind"]) for one in there]
+            self.record(name, entry)
 
     def kept(self, file: str) -> Message | Places:
         """Read a saved message."""

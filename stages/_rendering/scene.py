@@ -64,9 +64,10 @@ def read_scene(folder: Path) -> Scene:
             surface = found if len(found.xyz) else None
     cameras = read_cameras(folder)
     if surface is None and cameras is None:
+        reason = "; see report.html there for the reason" * (folder / "report.html").is_file()
         raise UsageError(
             f"{folder} has nothing to show in 3D: no non-empty points.ply, mesh.ply or "
-            "trajectory.tum; see report.html there for the reason"
+            f"trajectory.tum{reason}"
         )
     return Scene(surface, cameras)
 

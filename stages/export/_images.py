@@ -12,6 +12,8 @@ import numpy as np
 
 from pipeline.atomic import FLUSHED_TOGETHER, flush_to_disk, replacing
 from pipeline.contract import Array, Artifact, Stage, Views
+from pipeline.contract.places import run_of_place
+from pipeline.errors import UsageError
 from stages.export._place_folders import images_in
 from stages.export._publish import publish_folder
 
@@ -39,6 +41,18 @@ def finite_views(views: Views) -> list[int]:
     return np.flatnonzero(np.isfinite(numbers).all(axis=1)).tolist()
 
 
+def _check_format(stage: Stage[Any], suffix: ImageFormat) -> None:
+    """Refuse to replace the images of a finished run by others that its cameras do not name."""
+    folder = stage.context.folder
+    if folder is None or not (run_of_place(folder) / "manifest.json").is_file():
+        return
+    for has in {path.suffix[1:] for path in images_in(folder)} - {suffix}:
+        raise UsageError(
+            f"the cameras of {folder} refer to {has} files in images/, which {suffix} files would "
+            f"replace; set image_format={has}, or change it for all formats with `run --resume`"
+        )
+
+
 class ImageWriter:
     """Writes the image of every view.
 
@@ -48,6 +62,7 @@ class ImageWriter:
 
     def __init__(self, stage: Stage[Any], suffix: ImageFormat, quality: int) -> None:
         """Prepare to write; `quality` is that of JPEG, 1..100."""
+        _check_format(stage, suffix)
         self._stage = stage
         self._suffix: ImageFormat = suffix
         self._parameters = [cv2.IMWRITE_JPEG_QUALITY, quality] if suffix == "jpg" else []

@@ -123,10 +123,13 @@ class Model(Viewer[Config]):
             return read_scene_of_splats(source, self.warn), None
         path = source / SPLATS
         if not path.is_file():
-            raise UsageError(
-                f"{source} has no splats (there is no {SPLATS}); run `reel3d run … --resume` with "
-                "the step splat, and see report.html there for what failed"
-            )
+            advice = "; `reel3d view` shows its cloud"
+            if (source / "manifest.json").is_file():
+                advice = (
+                    "; run `reel3d run … --resume` with the step splat, and see report.html there "
+                    "for what failed"
+                )
+            raise UsageError(f"{source} has no splats (there is no {SPLATS}){advice}")
         scene = read_scene_of_splats(path, self.warn)
         if (source / "transforms.json").is_file() or not self._own_path:
             return scene, RunCameras.read(source)

@@ -7,9 +7,13 @@ from pathlib import Path
 import pytest
 
 import pipeline
+from pipeline.api.export import export
+from pipeline.ask.evidence import evidence
 from pipeline.cli.main import main
+from pipeline.config import exporters
 from pipeline.errors import UsageError
 from pipeline.storage import RunFolder
+from tests.support import results
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +90,27 @@ def test_all_runs_of_a_folder_are_on_one_page(
     assert "Not finished" in page
     assert main(["index", str(tmp_path)]) == 2
     assert "there is no run folder in" in capsys.readouterr().err
+
+
+def test_a_resume_keeps_given_events_and_reports_added_files(
+    short_film: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = tmp_path / "run"
+    pipeline.run(short_film, out=out, preset="understand").export("activitynet")
+    export(out, exporters(["events"]), instead=[results.actions((0.0, 0.3, "a dog", "action"))])
+    again = pipeline.run(short_film, out=out, preset="understand", resume=True, embed={"fps": 3})
+    assert again.events["label"].to_pylist() == ["a dog"]
+    assert "activitynet.json: added by `reel3d export` and not renewed" in caplog.text
+
+
+def test_a_fixed_camera_has_pictures_to_ask_about(run: pipeline.Run) -> None:
+    assert "cameras" not in run.parts
+    assert evidence(run, "", most_pictures=2).pictures
+
+
+def test_the_images_of_a_finished_run_keep_their_format(tmp_path: Path) -> None:
+    results.export("transforms", tmp_path, [(results.views(),)])
+    (tmp_path / "manifest.json").touch()
+    with pytest.raises(UsageError, match="refer to jpg files in images/"):
+        results.export("colmap", tmp_path, [(results.views(),)], image_format="png")
+    assert all(path.suffix == ".jpg" for path in (tmp_path / "images").iterdir())

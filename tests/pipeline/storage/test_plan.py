@@ -8,7 +8,7 @@ from pipeline.chain import wire
 from pipeline.config import load
 from pipeline.contract.places import DROPPED
 from pipeline.errors import NotResumable
-from pipeline.storage.plan import PlannedStage, plan
+from pipeline.storage.plan import PlannedStage, growth_keys, plan
 from pipeline.storage.run_folder import Entry, RunFolder
 
 
@@ -72,3 +72,29 @@ def test_later_steps_of_a_recording_are_repeated(recording: RunFolder) -> None:
         steps("fuse.voxel=0.01")
     del metrics[DROPPED]
     assert steps("fuse.voxel=0.01") == {"fuse", "objects", "splat", "export"}
+
+
+def test_a_file_added_to_an_earlier_place_refuses_no_resume(recording: RunFolder) -> None:
+    (recording.path / "earlier_places").write_text("changed by the user")
+    planned = plan_of_camera(recording, "splat.seconds=5")
+    assert {p.link.step for p in planned if p.action == "run"} == {"splat", "export"}
+
+
+@pytest.mark.parametrize(
+    ("option", "stays"),
+    [("splat.steps=5", True), ("decode.start_s=5", False), ("pose.model=none", False)],
+)
+def test_a_place_that_grew_with_other_options_is_removed(
+    tmp_path: Path, option: str, stays: bool
+) -> None:
+    def planned(*options: str) -> list[PlannedStage]:
+        config = load(overrides=["pose.model=odometry", *options], uri="film.mp4")
+        return plan(wire(config.choices), RunFolder(tmp_path), "source", 0)
+
+    RunFolder(tmp_path).write_facts({"growth": growth_keys(planned())})
+    names = "places/earlier-1/points.ply", "splats.ply", "notes.txt"
+    for name in names:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    planned(option)
+    assert [(tmp_path / name).exists() for name in names] == [stays, stays, True]

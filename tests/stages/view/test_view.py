@@ -235,6 +235,7 @@ def shower(**options):
 
 
 def test_a_folder_with_nothing_to_see(tmp_path):
+    (tmp_path / "report.html").touch()
     with pytest.raises(UsageError) as caught:
         shower()[0].show(tmp_path, None)
     assert str(caught.value) == (
