@@ -160,7 +160,10 @@ def build_manifest(prepared: PreparedRun, probe: Probe | None, peak_bytes: int) 
     """Write the tables after all stages have ended; return the manifest without the report."""
     folder, planned_stages, source = prepared.folder, prepared.planned_stages, prepared.source
     probed = probe.as_dict() if probe else folder.facts().get("probe", {})
-    folder.write_facts({"probe": probed, "source": prepared.source_hash, "shown": source.shown})
+    facts = {"probe": probed, "source": prepared.source_hash, "shown": source.shown}
+    written = {path for planned in planned_stages for path in planned.meter.artifacts}
+    exported = [path for path in folder.facts().get("exported", []) if path not in written]
+    folder.write_facts(facts | ({"exported": exported} if exported else {}))
     stages = [_account(planned) for planned in planned_stages]
     manifest: dict[str, Any] = {
         "product": {"name": "reel3d", "version": version()},

@@ -93,9 +93,9 @@ class Jobs:
         for path in (self.uploads, self._jobs):
             with creating(path):
                 path.mkdir(parents=True, exist_ok=True)
-        # The address of a job may hold a login. Only the owner of the folder may change this.
-        with suppress(OSError):
-            self._jobs.chmod(self._jobs.stat().st_mode & ~stat.S_IRWXO)
+            # An address may hold a login. Only the owner of the folder may change this.
+            with suppress(OSError):
+                path.chmod(path.stat().st_mode & ~stat.S_IRWXO)
         self._over: dict[str, Job] = {}
         """Jobs that have ended, which never change again."""
 

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes
-from pipeline.contract.places import DROPPED, EARLIER, JOINED, PLACES
+from pipeline.contract.places import DROPPED, JOINED, earlier_places
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
@@ -29,10 +29,11 @@ Action = Literal["run", "replay", "skip"]
 GROWING_VERSION = 2
 """Like `Stage.version`, for all that is made from the keyframes of a place that grows."""
 GROWN_FILES = (
-    *(f"{PLACES}/{EARLIER}*", JOINED, "images", "sparse", "transforms.json", "trajectory.tum"),
-    *("points.ply", "mesh.ply", "objects.json", "splats.*"),
+    *(JOINED, "images", "sparse/0", "transforms.json", "trajectory.tum"),
+    *("points.ply", "mesh.ply", "objects.json"),
+    *("splats.ply", "splats.spz", "splats.splat", "splats.compressed.ply", "splats.glb"),
 )
-"""Patterns of what is written to the run folder while a place grows."""
+"""What is written to the run folder while a place grows, besides earlier places."""
 
 
 @dataclass
@@ -141,8 +142,8 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
 
 
 def growth_keys(planned_stages: list[PlannedStage]) -> list[str]:
-    """Return the keys of the stages that compute a growing place; none if it does not grow."""
-    return [p.key for p in planned_stages if p.grows and p.link.part == 1 and p.link.ports.makes]
+    """Return the keys of the stages that make or write a growing place, if there is one."""
+    return [p.key for p in planned_stages if p.grows and p.link.part == 1]
 
 
 def _remove_other_growth(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
@@ -153,11 +154,12 @@ def _remove_other_growth(planned_stages: list[PlannedStage], folder: RunFolder) 
     before = folder.facts().get("growth")
     if not before or before == growth_keys(planned_stages) or is_live(folder.path):
         return
-    owned = [folder.path / a["path"] for entry in folder.entries.values() for a in entry.artifacts]
-    for pattern in GROWN_FILES:
-        for path in list(folder.path.glob(pattern)):
-            if not any(one.is_relative_to(path) for one in owned):
-                remove(path)
+    owned = {one["path"] for entry in folder.entries.values() for one in entry.artifacts}
+    owned |= set(folder.facts().get("exported", []))
+    earlier = (path.relative_to(folder.path).as_posix() for path in earlier_places(folder.path))
+    for path in {*GROWN_FILES, *earlier} - owned:
+        if (folder.path / path).exists():
+            remove(folder.path / path)
 
 
 def _action(link: Link, entry: Entry | None, needed: set[type]) -> Action:

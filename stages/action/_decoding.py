@@ -65,7 +65,7 @@ class Decoder:
     lag_ns: int
     shortest_ns: int
     longest_ns: int | None = None
-    """Runs that last longer are returned in parts of this length; the last has `shortest_ns`."""
+    """Longer runs are returned in parts of this length, and a rest of `shortest_ns` or more."""
     margin_s: float = math.inf
     """At `switch_s` and above, no later step can make a path the best that is not plausible."""
     _steps: list[Step] = field(default_factory=list[Step])

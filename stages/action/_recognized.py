@@ -139,14 +139,17 @@ class Recognized:
         self._until_ns = end_ns
 
     def _divide(self) -> None:
-        """End the open segments if one is too long, and continue them as new ones.
+        """End each open segment that is too long, and continue it as a new one.
 
-        They end together, since parts that are shifted would not suppress one another.
+        Those that it competes with end too: parts that are shifted would not suppress one another.
         """
-        longest_ns, shortest_ns = self._options.longest_ns, self._options.recognized_s * 1e9
-        parts = [s for s in self._open.values() if s.end_ns - s.start_ns >= shortest_ns]
-        if longest_ns and any(s.end_ns - s.start_ns >= longest_ns for s in parts):
-            for part in parts:
+        options, segments = self._options, list(self._open.values())
+        if options.longest_ns is None:
+            return
+        longest_ns = max(options.longest_ns, options.recognized_s * 1e9)
+        too_long = [one for one in segments if one.end_ns - one.start_ns >= longest_ns]
+        for part in segments:
+            if any(part.overlap(one) >= options.most_overlap for one in too_long):
                 self._close(part.label)
                 self._open[part.label] = replace(part, start_ns=part.end_ns, area=0.0)
 

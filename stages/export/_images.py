@@ -46,7 +46,8 @@ def _check_format(stage: Stage[Any], suffix: ImageFormat) -> None:
     folder = stage.context.folder
     if folder is None or not (run_of_place(folder) / "manifest.json").is_file():
         return
-    for has in {path.suffix[1:] for path in images_in(folder)} - {suffix}:
+    has = "png" if suffix == "jpg" else "jpg"
+    if any((folder / "images").glob(f"[0-9]*.{has}")):
         raise UsageError(
             f"the cameras of {folder} refer to {has} files in images/, which {suffix} files would "
             f"replace; set image_format={has}, or change it for all formats with `run --resume`"
@@ -62,7 +63,6 @@ class ImageWriter:
 
     def __init__(self, stage: Stage[Any], suffix: ImageFormat, quality: int) -> None:
         """Prepare to write; `quality` is that of JPEG, 1..100."""
-        _check_format(stage, suffix)
         self._stage = stage
         self._suffix: ImageFormat = suffix
         self._parameters = [cv2.IMWRITE_JPEG_QUALITY, quality] if suffix == "jpg" else []
@@ -72,6 +72,7 @@ class ImageWriter:
 
     def write(self, views: Views) -> None:
         """Write the images; call `finish` after the last ones."""
+        _check_format(self._stage, self._suffix)
         names = [image_name(int(index), self._suffix) for index in views.index]
         if views.growing or self._written:
             self._renew(names, views)

@@ -101,6 +101,7 @@ def test_a_resume_keeps_given_events_and_reports_added_files(
     again = pipeline.run(short_film, out=out, preset="understand", resume=True, embed={"fps": 3})
     assert again.events["label"].to_pylist() == ["a dog"]
     assert "activitynet.json: added by `reel3d export` and not renewed" in caplog.text
+    assert RunFolder(out).facts()["exported"] == ["activitynet.json"]
 
 
 def test_a_fixed_camera_has_pictures_to_ask_about(run: pipeline.Run) -> None:
@@ -113,4 +114,6 @@ def test_the_images_of_a_finished_run_keep_their_format(tmp_path: Path) -> None:
     (tmp_path / "manifest.json").touch()
     with pytest.raises(UsageError, match="refer to jpg files in images/"):
         results.export("colmap", tmp_path, [(results.views(),)], image_format="png")
+    assert not (tmp_path / "sparse").exists()
+    results.export("transforms", tmp_path, [(results.views(),)], image_format="png")
     assert all(path.suffix == ".jpg" for path in (tmp_path / "images").iterdir())

@@ -82,7 +82,12 @@ def test_a_file_added_to_an_earlier_place_refuses_no_resume(recording: RunFolder
 
 @pytest.mark.parametrize(
     ("option", "stays"),
-    [("splat.steps=5", True), ("decode.start_s=5", False), ("pose.model=none", False)],
+    [
+        ("splat.steps=5", True),
+        ("decode.start_s=5", False),
+        ("export.mesh=off", False),
+        ("pose.model=none", False),
+    ],
 )
 def test_a_place_that_grew_with_other_options_is_removed(
     tmp_path: Path, option: str, stays: bool
@@ -92,7 +97,7 @@ def test_a_place_that_grew_with_other_options_is_removed(
         return plan(wire(config.choices), RunFolder(tmp_path), "source", 0)
 
     RunFolder(tmp_path).write_facts({"growth": growth_keys(planned())})
-    names = "places/earlier-1/points.ply", "splats.ply", "notes.txt"
+    names = "places/earlier-1/points.ply", "splats.ply", "splats.edited.ply"
     for name in names:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()

@@ -153,3 +153,5 @@ def test_a_label_that_goes_on_is_reported_in_parts() -> None:
     assert segments(clips, longest_s=3, recognized_s=5) == [(0, 5, "a")]
     clips = [scores([(t, t + 1, [0.9, 0.6 * (t >= 3)])], ("a", "b")) for t in range(32)]
     assert {label for _, _, label in segments(clips, longest_s=8)} == {"a"}
+    clips = [scores([(t, t + 1, [0.9, 0.6 * (7 <= t < 9)])], ("a", "b")) for t in range(16)]
+    assert (7, 9, "b") in segments(clips, longest_s=8)
