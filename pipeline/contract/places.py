@@ -22,6 +22,8 @@ __all__ = [
     "JOINED",
     "MOST_PLACES",
     "PLACES",
+    "SPLAT_FILES",
+    "SURFACE_FILES",
     "Places",
     "by_type",
     "context_of_place",
@@ -45,6 +47,10 @@ EARLIER = "earlier-"
 
 JOINED = "joined"
 """Subfolder of a place for cloud and trajectory of all stretches of the long way that it ends."""
+
+SURFACE_FILES = "points.ply", "mesh.ply", "objects.json"
+SPLAT_FILES = "splats.ply", "splats.spz", "splats.splat", "splats.compressed.ply", "splats.glb"
+"""Files of the surface and of the splats that are written while a place grows."""
 
 DROPPED = "dropped_keyframes_count"
 """Metric of the step `keyframe`: number of old keyframes that its last message no longer holds."""

@@ -40,8 +40,8 @@ def fast_forward(
     stateful = [s for s in working if s.kind == "stateful" and s.name not in restarted]
     # A stage that makes the states of a growing place may have dropped keyframes whose state was
     # still on its way, and states are not saved: it starts from the beginning.
-    again = [s for s in stateful if grows(dataflow.stages) and dataflow.growing.feeds(s)]
-    taken = {stage.name: set(() if stage in again else snapshots_of(stage)) for stage in stateful}
+    growing, feeds = grows(dataflow.stages), dataflow.growing.feeds
+    taken = {s.name: set(() if growing and feeds(s) else snapshots_of(s)) for s in stateful}
     snapshots: dict[str, int] = {}
     while clips:
         found = {s.name: _snapshot(taken[s.name], _unaffected(state, s), clips) for s in stateful}

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes
-from pipeline.contract.places import DROPPED, JOINED, earlier_places
+from pipeline.contract.places import DROPPED, JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
@@ -30,8 +30,8 @@ GROWING_VERSION = 2
 """Like `Stage.version`, for all that is made from the keyframes of a place that grows."""
 GROWN_FILES = (
     *(JOINED, "images", "sparse/0", "transforms.json", "trajectory.tum"),
-    *("points.ply", "mesh.ply", "objects.json"),
-    *("splats.ply", "splats.spz", "splats.splat", "splats.compressed.ply", "splats.glb"),
+    *SURFACE_FILES,
+    *SPLAT_FILES,
 )
 """What is written to the run folder while a place grows, besides earlier places."""
 

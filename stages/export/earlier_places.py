@@ -24,6 +24,8 @@ from pipeline.contract.places import (
     EARLIER,
     JOINED,
     PLACES,
+    SPLAT_FILES,
+    SURFACE_FILES,
     earlier_places,
     keeps_beginning,
     run_of_place,
@@ -33,16 +35,12 @@ from stages._formats.gaussian_ply_writer import write_gaussian_ply
 from stages._gaussians.turned_splats import moved_splats
 from stages.export._place_folders import CAMERAS, images_in, keyframes_in
 from stages.export._publish import publish_folder
-from stages.export._stretches import CLOUD, TRAJECTORY, Stretch, way_to, write_joined
+from stages.export._stretches import TRAJECTORY, Stretch, way_to, write_joined
 
 __all__ = ["Config", "Model"]
 
-SURFACE = CLOUD, "mesh.ply", "objects.json"
-SPLATS = "splats.ply"
-OTHER_SPLATS = "splats.spz", "splats.splat", "splats.compressed.ply", "splats.glb"
-"""The other formats that are written while a place grows."""
-ALL_SPLATS = SPLATS, *OTHER_SPLATS
-FILES = CAMERAS, TRAJECTORY, *SURFACE, *ALL_SPLATS
+SPLATS, *OTHER_SPLATS = SPLAT_FILES
+FILES = CAMERAS, TRAJECTORY, *SURFACE_FILES, *SPLAT_FILES
 MODEL = "sparse/0"
 WHOLE_WAY = "whole way"
 PRUNED = (
@@ -95,11 +93,11 @@ class Model(Stage[Config]):
             if here and not continued(here) and here not in earlier.values():
                 _keep(folder, root)
             if here and index.isdisjoint(here):
-                _remove(folder, *ALL_SPLATS, *(SURFACE if points is None else ()))
+                _remove(folder, *SPLAT_FILES, *(SURFACE_FILES if points is None else ()))
                 here = set[int]()
             if here and views.growing and max(index) < max(here) and continued(here):
                 # Its splats have been trained on views that were wrong.
-                _remove(folder, *ALL_SPLATS)
+                _remove(folder, *SPLAT_FILES)
             if finished is not None:
                 if here:
                     _leave_world(folder, root, finished)
@@ -254,7 +252,7 @@ def _leave_world(folder: Path, root: Path, finished: Stretch) -> None:
     if finished.points is None and grown.points is not None:
         if keyframes_in(folder) not in map(keyframes_in, earlier_places(root)):
             _keep(folder, root)
-        _remove(folder, *SURFACE)
+        _remove(folder, *SURFACE_FILES)
     _remove(folder, *OTHER_SPLATS)
     if not _move_splats(folder, folder, finished):
         _remove(folder, SPLATS)
@@ -280,7 +278,7 @@ def _move_splats(source: Path, target: Path, finished: Stretch) -> bool:
 
 def _bring_back(earlier: Path, folder: Path) -> None:
     """Replace surface and splats in the run folder by those of an earlier place."""
-    for name in (*SURFACE, *ALL_SPLATS):
+    for name in (*SURFACE_FILES, *SPLAT_FILES):
         if (earlier / name).is_file():
             (earlier / name).replace(folder / name)
         else:

@@ -180,6 +180,7 @@ def test_filters(searched: Searched) -> None:
     everything = search(folder, question).moments
     late = search(folder, question, Filters(start_s=4)).moments
     assert late
+    assert len(late) < len(everything)
     assert all(moment.start_s >= 4 and moment.frame_s >= 4 for moment in late)
     # What is seen for longer than the time searched is found in it.
     longest = max(everything, key=lambda moment: moment.end_s - moment.start_s)

@@ -272,7 +272,7 @@ def test_things_are_followed_through_clips_and_end_with_their_shot() -> None:
 
 def test_a_thing_that_stays_is_reported_in_parts() -> None:
     first, *later = run_tracker([], longest_s=0.5)
-    assert first.end_ns.min() == 5 * 10**8
+    assert (first.end_ns == 5 * 10**8).all(), "as soon as that frame is tracked"
     tracks = Tracks.concat([first, *later])
     dog = tracks.track[np.array(tracks.label) == "dog"]
     assert len(dog) == 3
