@@ -19,7 +19,7 @@ from pipeline.api.arrays import CameraArrays, SplatArrays
 from pipeline.api.export import export
 from pipeline.config import exporters
 from pipeline.contract import Context, DepthMaps, Event, Objects, Splats, Views, Warn
-from pipeline.contract.places import PLACES, run_of_place
+from pipeline.contract.places import earlier_places, folder_of_place, further_places, run_of_place
 from pipeline.contract.read_back import PosedCameras, read_back
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
@@ -98,8 +98,8 @@ class Run:
     """Content of `manifest.json`: source, options, stages, versions, artifacts with hashes."""
     did_nothing: bool = field(default=False, repr=False)
     """Whether `resume` found nothing to do."""
-    place: int = field(default=0, repr=False)
-    """Number of the place in `folder`; see `places`."""
+    place: int | str = field(default=0, repr=False)
+    """Number of the place in `folder` (see `places`), or the name of one of `earlier_places`."""
     running: bool = field(default=False, repr=False)
     """Whether the run was still being written when it was opened: `manifest` is empty then."""
     interrupted: bool = field(default=False, repr=False)
@@ -134,12 +134,16 @@ class Run:
         points, mesh and splats, in its own world coordinates; events and frames are those of the
         whole video.
         """
-        found = [path for path in (self.folder / PLACES).glob("[1-9]*") if path.name.isdecimal()]
-        numbers = sorted(int(path.name) for path in found)
-        return (
-            self,
-            *(replace(self, folder=self.folder / PLACES / str(n), place=n) for n in numbers),
-        )
+        return (self, *(_place(self, folder) for folder in further_places(self.folder)))
+
+    @property
+    def earlier_places(self) -> tuple[Run, ...]:
+        """The places that a camera has left, and the earlier stretches of a long way.
+
+        Each is a `Run` like those of `places`, in its own world coordinates, but as it had grown,
+        without the final checks, and without depth maps.
+        """
+        return tuple(_place(self, folder) for folder in earlier_places(self.folder))
 
     @property
     def losses(self) -> list[RunLoss]:
@@ -279,6 +283,8 @@ class Run:
             UsageError: The run computed no depth, or did not save it.
         """
         index = int(self.cameras.index[i])
+        if isinstance(self.place, str):
+            raise UsageError(f"{self.folder} holds no depth: only finished places keep theirs")
         maps, frames = self._kept_depth
         if maps is not None and frames is not None:
             return maps[int(np.flatnonzero(frames == index)[0])]
@@ -368,11 +374,15 @@ class Run:
 
     def _missing(self, part: _Part) -> Reel3dError:
         lacks = f"{self.folder} holds no {part.what} (there is no {part.file})"
+        of_stream = part.export in OF_STREAM
+        if isinstance(self.place, str) and not of_stream:
+            return PartNotMade(f"{lacks}: it had none when the camera left it")
         if self.running:
             return UsageError(f"{lacks} yet: it is still being written")
         if self.interrupted:
             return PartNotMade(f"{lacks}: the run was interrupted")
-        if part.file in [artifact["path"] for artifact in self.manifest["artifacts"]]:
+        path = Path(folder_of_place(0 if of_stream else self.place), part.file).as_posix()
+        if path in [artifact["path"] for artifact in self.manifest["artifacts"]]:
             return UsageError(f"{lacks}: it was deleted; `reel3d run … --resume` makes it again")
         name = f"export/{part.export}"
         if name not in [_name(stage) for stage in self.manifest["stages"]]:
@@ -397,8 +407,8 @@ class Run:
     def _kept_depth(self) -> tuple[npt.NDArray[np.float32] | None, npt.NDArray[np.int64] | None]:
         """Depth maps [K, H, W] and frame numbers [K], as saved for `--resume`."""
         folder = RunFolder.finished(self._root, or_running=True)
-        depth = folder.kept_arrays(DepthMaps, "depth", place=self.place)
-        views = folder.kept_arrays(Views, "index", place=self.place)
+        depth = folder.kept_arrays(DepthMaps, "depth", place=int(self.place))
+        views = folder.kept_arrays(Views, "index", place=int(self.place))
         if depth is None or views is None:
             return None, None
         depth["depth"].flags.writeable = False
@@ -441,13 +451,18 @@ def open(folder: str | Path, *, or_running: bool = False) -> Run:
     """
     path = Path(folder)
     if (root := run_of_place(path)) != path and path.is_dir():
-        run, number = open(root, or_running=or_running), int(path.name)
-        return replace(run, folder=path, place=number) if number else run
+        return _place(open(root, or_running=or_running), path)
     opened = RunFolder.finished(path, or_running=or_running)
     interrupted, manifest = opened.interrupted, opened.manifest()
     assert manifest is not None or or_running, "a finished run has a manifest"
     running = manifest is None and not interrupted
     return Run(path, manifest or {}, running=running, interrupted=interrupted)
+
+
+def _place(run: Run, folder: Path) -> Run:
+    """Return the place in a folder of a run."""
+    name = folder.name
+    return replace(run, folder=folder, place=int(name) if name.isdecimal() else name)
 
 
 def _chosen(cameras: PosedCameras, rows: npt.NDArray[np.int64]) -> PosedCameras:

@@ -70,10 +70,11 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
         where = ""
         if moment.position is not None:
             where = " at (" + ", ".join(f"{value:.1f}" for value in moment.position) + ")"
+            where += f" in place {moment.place}" if moment.place else ""
         what = ", ".join(moment.events) or "matches"
         lines.append(f"[{moment.start_s:.1f}-{moment.end_s:.1f} s] {what}{where}")
         spans.append((moment.start_s, moment.end_s))
-    for place in run.places:
+    for place in (*run.places, *run.earlier_places):
         lines += _way(place)
         if "objects" in place.parts:
             objects = place.objects

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import webbrowser
 from dataclasses import asdict
 from pathlib import Path
@@ -15,6 +16,7 @@ from rich.console import Console
 from rich.markup import escape
 
 from pipeline.api import open as open_run
+from pipeline.contract.places import EARLIER
 from pipeline.errors import UsageError
 from pipeline.search import Answer, Filters, Moment, Question, find_runs, search
 from pipeline.search.pictures import picture_at, read_picture
@@ -59,6 +61,9 @@ def add_search(commands: Any) -> None:
     command.add_argument(
         "--within", type=float, default=1.0, metavar="D", help="how near, in units of the place"
     )
+    command.add_argument(
+        "--place", metavar="NAME", help="place of that point, such as 1 or earlier-1 (default: 0)"
+    )
     command.add_argument("--json", action="store_true", help="one JSON object a moment")
     command.add_argument("--open", action="store_true", help="open the report at the best moment")
     command.set_defaults(command=_search)
@@ -75,6 +80,7 @@ def _search(options: argparse.Namespace, console: Console) -> int:
         track=options.track,
         near=_point(options.near) if options.near else None,
         within=options.within,
+        place=_place(options),
     )
     if not options.start_s < options.end_s:
         raise UsageError(
@@ -160,3 +166,14 @@ def _point(text: str) -> tuple[float, float, float]:
     except ValueError:
         raise UsageError(f"--near must be X,Y,Z, such as 0.4,0.1,1.2, got '{text}'") from None
     return x, y, z
+
+
+def _place(options: argparse.Namespace) -> int | str:
+    name: str | None = options.place
+    if name is None:
+        return 0
+    if not options.near:
+        raise UsageError("--place says in which place the point of --near is; add --near X,Y,Z")
+    if not re.fullmatch(rf"({EARLIER})?[0-9]{{1,9}}", name):
+        raise UsageError(f"--place must be a number, or such as {EARLIER}1, got '{name}'")
+    return int(name) if name.isdecimal() else name

@@ -29,6 +29,7 @@ __all__ = [
     "context_of_place",
     "earlier_places",
     "folder_of_place",
+    "further_places",
     "keeps_beginning",
     "run_of_place",
 ]
@@ -90,15 +91,16 @@ def by_type(messages: Iterable[Message | Places]) -> dict[type, Any]:
     }
 
 
-def folder_of_place(number: int) -> str:
-    """Return the folder of a place relative to the run folder, `.` for place 0."""
-    return f"{PLACES}/{number}" if number else "."
+def folder_of_place(place: int | str) -> str:
+    """Return the folder of a place (1, `earlier-1`) relative to the run folder, `.` for place 0."""
+    return f"{PLACES}/{place}" if place else "."
 
 
 def run_of_place(folder: Path) -> Path:
-    """Return the run folder that holds a numbered place; any other folder is returned as it is."""
-    numbered = folder.parent.name == PLACES and folder.name.isdecimal()
-    return folder.parents[1] if numbered else folder
+    """Return the run folder that holds a further or earlier place; any other folder as it is."""
+    named = folder.parent.name == PLACES and folder.name.removeprefix(EARLIER).isdecimal()
+    # A run folder may have any name, and lie in a folder of any name.
+    return folder.parents[1] if named and not (folder / "config.yaml").exists() else folder
 
 
 def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: int = 0) -> bool:
@@ -111,11 +113,20 @@ def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: i
     return not set(first).isdisjoint(now) and first[0] >= dropped_before
 
 
+def further_places(folder: Path) -> list[Path]:
+    """Return the folders of the finished places of a run, except the first."""
+    return _numbered(folder, "")
+
+
 def earlier_places(folder: Path) -> list[Path]:
     """Return the folders of the places that the camera of a run has left."""
-    found = (folder / PLACES).glob(f"{EARLIER}*")
-    numbered = (path for path in found if path.name.removeprefix(EARLIER).isdecimal())
-    return sorted(numbered, key=lambda path: int(path.name.removeprefix(EARLIER)))
+    return _numbered(folder, EARLIER)
+
+
+def _numbered(folder: Path, prefix: str) -> list[Path]:
+    found = (folder / PLACES).glob(f"{prefix}[1-9]*")
+    numbered = (path for path in found if path.name.removeprefix(prefix).isdecimal())
+    return sorted(numbered, key=lambda path: int(path.name.removeprefix(prefix)))
 
 
 def context_of_place(context: Context, number: int, arguments: Mapping[str, Any]) -> Context:

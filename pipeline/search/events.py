@@ -48,8 +48,8 @@ class Happening:
     words: frozenset[str]
     score: float
     track: int | None = None
-    place: int | None = None
-    """Number of the place in which an object at rest is."""
+    place: int | str | None = None
+    """`Run.place` of the place in which an object at rest is."""
     position: tuple[float, float, float] | None = None
     """Where it is, world coordinates."""
     radius: float = 0.0
@@ -109,7 +109,7 @@ def _longest_track_s(run: Run) -> float:
 def _at_rest(run: Run) -> list[Happening]:
     """Return the objects of all places."""
     found: list[Happening] = []
-    for place in run.places:
+    for place in (*run.places, *run.earlier_places):
         if "objects" not in place.parts:
             continue
         objects = place.objects

@@ -31,8 +31,8 @@ class Match:
     """Number of the frame in the source."""
     box: tuple[float, float, float, float]
     """Part of the frame, as shares of its size."""
-    place: int = 0
-    """Number of the place that shows it."""
+    place: int | str = 0
+    """`Run.place` of the place that shows it."""
     sighting: Sighting | None = None
     """Where it is; None where that is not known."""
     faint: bool = False
@@ -62,8 +62,9 @@ class Moment:
     """Part of that frame: left, top, right, bottom, as shares of its size."""
     events: tuple[str, ...] = ()
     """Labels of the events that matched."""
-    place: int | None = None
-    """Number of the place, from 0; None if its position is not known."""
+    place: int | str | None = None
+    """Place of `position` and `T_world_camera`: its number from 0, or a name such as `earlier-1`;
+    None if neither is known."""
     position: tuple[float, float, float] | None = None
     """Where it is, in the world coordinates of the place."""
     T_world_camera: npt.NDArray[np.float64] | None = field(default=None, repr=False)
@@ -106,7 +107,7 @@ def _things(
     grouped: set[int] = set()
     faint = [match for match in matches if match.faint]
     matches = [match for match in matches if not match.faint]
-    for place in sorted({match.place for match in matches}):
+    for place in sorted({match.place for match in matches}, key=str):
         rows = [n for n, m in enumerate(matches) if m.place == place and m.sighting is not None]
         for thing in things([s for n in rows if (s := matches[n].sighting) is not None]):
             mine = [rows[row] for row in thing.rows]

@@ -10,7 +10,7 @@ import numpy.typing as npt
 
 from pipeline.api import Run
 from pipeline.errors import UsageError
-from pipeline.search.place import FARTHEST_S, Place
+from pipeline.search.place import FARTHEST_S, places_of
 
 __all__ = ["picture_at", "picture_times", "read_picture"]
 
@@ -25,11 +25,11 @@ def picture_at(run: Run, at_s: float) -> npt.NDArray[np.uint8] | None:
     It is the keyframe with a pose nearest to that time, or a smaller picture of the storyboard.
     """
     near: list[tuple[float, Path]] = []
-    for part in run.places:
-        place = Place(part)
+    for place in places_of(run):
         row, cameras = place.nearest(at_s), place.cameras
         if row is not None and cameras is not None and cameras.pts_ns is not None:
-            near.append((abs(cameras.pts_ns[row] / 1e9 - at_s), part.folder / cameras.names[row]))
+            path = place.run.folder / cameras.names[row]
+            near.append((abs(cameras.pts_ns[row] / 1e9 - at_s), path))
     if near:
         return read_picture(min(near)[1])
     cues = _cues(run)
@@ -44,7 +44,7 @@ def picture_at(run: Run, at_s: float) -> npt.NDArray[np.uint8] | None:
 
 def picture_times(run: Run) -> list[float]:
     """Return the times of the keyframes, and of the storyboard where there are none, sorted, s."""
-    posed = (Place(part).cameras for part in run.places)
+    posed = (place.cameras for place in places_of(run))
     times_ns = [one.pts_ns for one in posed if one is not None and one.pts_ns is not None]
     keyframes = np.concatenate([np.zeros(0), *times_ns]) / 1e9
     others = (s for s in _cues(run) if np.abs(keyframes - s).min(initial=np.inf) > FARTHEST_S)

@@ -14,7 +14,7 @@ from pipeline.contract.read_back import read_back
 from pipeline.errors import Reel3dError
 from pipeline.search.things import Sighting
 
-__all__ = ["Place"]
+__all__ = ["Place", "places_of"]
 
 AROUND = 0.008
 """Distance from the pixel up to which points count, as a share of the image's width."""
@@ -134,3 +134,8 @@ class Place:
             return None
         front = np.partition(near, FEWEST - 1)[FEWEST - 1]
         return float(np.median(near[near <= BEHIND * front]))
+
+
+def places_of(run: Run) -> list[Place]:
+    """Return all places of a run: the finished ones, then those that a camera has left."""
+    return [Place(place) for place in (*run.places, *run.earlier_places)]

@@ -22,7 +22,7 @@ from pipeline.search.encoders import Encoders, Question
 from pipeline.search.events import Happening, happenings, matching
 from pipeline.search.library import FILE, SCANNED, Index, encoder_of
 from pipeline.search.moments import Match, Moment, moments, rank
-from pipeline.search.place import Place
+from pipeline.search.place import Place, places_of
 from pipeline.search.things import things
 from pipeline.storage import RunFolder
 
@@ -57,6 +57,8 @@ class Filters:
     """Only what is near a point of the place, world coordinates."""
     within: float = 1.0
     """How near, world units."""
+    place: int | str = 0
+    """`Run.place` of the place to whose world that point belongs."""
 
 
 @dataclass(kw_only=True)
@@ -285,7 +287,7 @@ def _by_sight(
         # In the order of the frames, since each is projected once.
         best = np.sort(faint[np.argsort(-scores[faint], kind="stable")][:MOST_LOCATED])
         chosen = np.concatenate([chosen, best])
-    places = [Place(place) for place in run.places]
+    places = places_of(run)
     best = chosen[np.argsort(-scores[chosen], kind="stable")][: 2 * MOST_LOCATED]
     located = set(best.tolist())
     matches = []
@@ -391,7 +393,7 @@ class TrackedObjects:
 
     @cached_property
     def _places(self) -> list[Place]:
-        return [Place(place) for place in self._run.places]
+        return places_of(self._run)
 
     def located(self, moment: Moment, track: int) -> Moment:
         """Add the position of an object that rests; one that moves has none."""
@@ -446,7 +448,7 @@ class _Events:
     def admits(self, moment: Moment, filters: Filters) -> bool:
         """Return whether a moment passes the filters of position, event and track."""
         if filters.near is not None:
-            if moment.position is None:
+            if moment.position is None or moment.place != filters.place:
                 return False
             away = float(np.linalg.norm(np.subtract(moment.position, filters.near)))
             if away > filters.within:
@@ -469,9 +471,13 @@ def _with_view(moment: Moment) -> Moment:
     except UsageError:
         # It has failed or was deleted since it was searched.
         return moment
-    place = Place(run.places[moment.place or 0])
-    k, cameras = place.nearest(moment.frame_s), place.cameras
-    if k is None or cameras is None:
-        return moment
-    picture = Path(folder_of_place(moment.place or 0), cameras.names[k]).as_posix()
-    return replace(moment, T_world_camera=place.pose_at(moment.frame_s), picture=picture)
+    for place in places_of(run):
+        name = place.run.place
+        if moment.place not in (None, name):
+            continue
+        k, cameras = place.nearest(moment.frame_s), place.cameras
+        if k is not None and cameras is not None:
+            picture = Path(folder_of_place(name), cameras.names[k]).as_posix()
+            T = place.pose_at(moment.frame_s)
+            return replace(moment, place=name, T_world_camera=T, picture=picture)
+    return moment

@@ -149,7 +149,8 @@ class Found(BaseModel):
     events: list[str]
     position: tuple[float, float, float] | None
     """Where it is, in the world coordinates of its place."""
-    place: int | None
+    place: int | str | None
+    """Number of the place from 0, or the name of one that a camera has left: `earlier-1`."""
     picture: str | None
     """Address of a picture of about that time."""
 

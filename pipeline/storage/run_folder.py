@@ -40,7 +40,7 @@ from pipeline.atomic import (
     write_text,
 )
 from pipeline.contract import Message, Places, messages
-from pipeline.contract.places import JOINED, PLACES
+from pipeline.contract.places import JOINED, run_of_place
 from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
@@ -210,9 +210,8 @@ class RunFolder:
                     f"{path} holds the parts of a camera run, a run folder each; give one of them"
                     + example
                 )
-            run = path.parent if path.name == JOINED else path.parent.parent
-            inside = path.name == JOINED or path.parent.name == PLACES
-            if inside and (run / STATE).is_dir() and not folder._state.is_dir():
+            run = run_of_place(path.parent if path.name == JOINED else path)
+            if run != path and (run / STATE).is_dir() and not folder._state.is_dir():
                 raise UsageError(f"{path} is a place of the run {run}; give that folder")
             if folder.interrupted:
                 if not or_running:

@@ -13,6 +13,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from pipeline.contract.places import run_of_place
 from pipeline.errors import UsageError
 from stages._geometry.transforms import OPENCV_FROM_OPENGL
 from stages._rendering.camera_path import between
@@ -83,7 +84,7 @@ class RunCameras:
         index = np.array([row[0] for row in rows], dtype=np.int64)
         if np.any(np.diff(index) == 0):
             raise UsageError(f"{path} lists a frame twice; each frame must have one pose")
-        frames, shots = _looked_at(folder / "frames.parquet", index)
+        frames, shots = _looked_at(run_of_place(folder) / "frames.parquet", index)
         return cls(
             index=index,
             T_world_camera=np.array([row[1] for row in rows]),
@@ -98,6 +99,14 @@ class RunCameras:
     def usual(self) -> npt.NDArray[np.float64]:
         """Median of the intrinsics, float64 [3, 3]."""
         return np.median(self.intrinsics, axis=0)
+
+    def covers(self, frame: int) -> bool:
+        """Return whether a frame is a keyframe, or lies between two of one shot."""
+        after = int(np.searchsorted(self.index, frame))
+        if after == len(self.index) or self.index[after] == frame:
+            return after < len(self.index)
+        low, high = self.index[after - 1], self.index[after]
+        return after > 0 and not any(low < shot <= high for shot in self.shots)
 
     def at(self, frame: int) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float64], str]:
         """Return pose, intrinsics and, unless it is a posed keyframe, how they were derived.
@@ -121,7 +130,7 @@ class RunCameras:
             return self._nearest(frame, before, "poses end before it")
         low, high = int(self.index[before]), int(self.index[after])
         share = (frame - low) / (high - low)
-        if any(low < shot <= high for shot in self.shots):
+        if not self.covers(frame):
             return self._nearest(frame, after if share > 0.5 else before, "a cut is near")
         T = between(self.T_world_camera[before], self.T_world_camera[after], share)
         K = (1 - share) * self.intrinsics[before] + share * self.intrinsics[after]

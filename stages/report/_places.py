@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.contract.places import JOINED, PLACES, earlier_places
+from pipeline.contract.places import JOINED, PLACES, earlier_places, further_places
 from pipeline.errors import UsageError, later
 from stages._pages.formatting import clock, plural
 from stages._pages.markup import Markup, tag
@@ -15,7 +15,7 @@ from stages._rendering.overview import overview
 from stages._rendering.scene import Scene, microseconds, read_cameras, read_scene
 from stages.report._images import jpeg_uri
 
-__all__ = ["described", "earlier_parts", "further_places", "other_places"]
+__all__ = ["described", "earlier_parts", "other_places"]
 
 render = later("stages._rendering.point_renderer")
 
@@ -24,11 +24,6 @@ MOST_SHOWN = 8
 """Largest number of images of long ways and earlier places."""
 CLOUD_BYTES = 2**28
 """Size of the largest cloud of a long way that is read, about 10 million points."""
-
-
-def further_places(folder: Path) -> list[Path]:
-    """Return the folders of all places but the largest, which is in the run folder itself."""
-    return sorted((folder / PLACES).glob("[1-9]"), key=lambda path: int(path.name))
 
 
 def described(scene: Scene) -> str:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import cv2
 import numpy as np
 
+from pipeline.contract.places import further_places
 from stages._pages.facts import Facts
 from stages._pages.markup import Markup, data_uri, tag
 from stages._rendering.colormaps import flow_colors
 from stages.report._images import jpeg_uri, video_frames, video_uri
-from stages.report._places import further_places
 
 __all__ = ["previews", "video_figure"]
 

@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract.places import JOINED, earlier_places
+from pipeline.contract.places import JOINED, earlier_places, further_places
 from pipeline.errors import UsageError, later
 from stages._formats.ply_reader import Surface, read_ply
 from stages._pages.facts import Facts
@@ -32,7 +32,7 @@ from stages.report._layers import (
     thinned_splats,
 )
 from stages.report._objects import object_data
-from stages.report._places import described, further_places
+from stages.report._places import described
 
 __all__ = ["ViewerLimits", "place"]
 

@@ -7,10 +7,10 @@ from pathlib import PurePosixPath
 from typing import Any, TypeGuard
 from urllib.parse import quote
 
+from pipeline.contract.places import further_places
 from stages._pages.facts import Facts, StageSummary
 from stages._pages.formatting import amount, megabytes, metric, plural, span
 from stages._pages.markup import Markup, scrolling, tag
-from stages.report._places import further_places
 
 __all__ = ["failures", "header", "numbers", "provenance", "timings"]
 

@@ -8,11 +8,11 @@ from itertools import pairwise
 import numpy as np
 import numpy.typing as npt
 
+from pipeline.contract.places import further_places
 from stages._pages.facts import EventRow, Facts, FrameTable
 from stages._pages.formatting import clock, plural, span
 from stages._pages.markup import Markup, scrolling, tag
 from stages.report._images import jpeg_uri, shown_at, storyboard, video_frames
-from stages.report._places import further_places
 from stages.report._thinning import THIN_SLOTS, thinned
 
 __all__ = ["timeline"]

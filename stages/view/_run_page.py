@@ -6,7 +6,7 @@ from pathlib import Path
 
 import viser
 
-from pipeline.contract.places import EARLIER, JOINED, PLACES
+from pipeline.contract.places import EARLIER, JOINED, PLACES, run_of_place
 from pipeline.contract.recording import NEWEST, newest_part
 from stages.view._run_panel import MAIN, MANIFEST, RunPanel
 from stages.view._run_scene import RunScene
@@ -49,12 +49,10 @@ class RunPage:
     def update(self) -> None:
         """Show the current state; start over if another place was chosen or a part has begun."""
         root = newest_part(self._source).resolve()
-        # A run folder may have any name, and lie in a folder of any name.
-        named = root.name.removeprefix(EARLIER).isdecimal() and root.parent.name == PLACES
-        if (named or root.name == JOINED) and not (root / CONFIG).is_file():
-            run = root.parents[1] if named else root.parent
-            if any((run / sign).is_file() for sign in (CONFIG, MANIFEST)):
-                root, self._place = run, self._place or root.name
+        joined = root.name == JOINED and not (root / CONFIG).is_file()
+        run = root.parent if joined else run_of_place(root)
+        if run != root and any((run / sign).is_file() for sign in (CONFIG, MANIFEST)):
+            root, self._place = run, self._place or root.name
         place = root if self._place in (None, MAIN) else root / PLACES / self._place
         if self._place == JOINED:
             place = root / JOINED

@@ -15,7 +15,7 @@ import viser
 from PIL import Image
 
 from pipeline.contract.event_feed import FEED
-from pipeline.contract.places import JOINED, PLACES, earlier_places
+from pipeline.contract.places import JOINED, earlier_places, further_places
 from stages.view._changes import Changes
 from stages.view._run_moments import VIDEOS, RunMoments, ShownMoment
 from stages.view._run_scene import RunScene
@@ -132,9 +132,8 @@ class RunPanel:
             *(self._run_state(), self._tracking_state(), self._load_state()),
             *self._scene.problems.values(),
         ]
-        others = [path.name for path in (self._folder / PLACES).glob("[1-9]*")]
-        numbered = sorted((name for name in others if name.isdecimal()), key=int)
-        places = (MAIN, *numbered, *(path.name for path in earlier_places(self._folder)))
+        others = (*further_places(self._folder), *earlier_places(self._folder))
+        places = (MAIN, *(path.name for path in others))
         if (self._folder / JOINED).is_dir():
             places = (*places, JOINED)
         if places != self._places.options:

@@ -18,7 +18,7 @@ from pydantic import Field
 
 from pipeline.atomic import write_text
 from pipeline.contract import Options, Viewer
-from pipeline.contract.places import PLACES
+from pipeline.contract.places import further_places
 from pipeline.errors import UsageError
 from stages._pages.document import document
 from stages._pages.facts import Facts, read_facts
@@ -115,7 +115,7 @@ def _card(run: _Run, page: Path, picture_px: int) -> Markup:
     facts = run.facts
     counted = [event for event in facts.events if event.kind != "shot"]
     has_place = any((run.folder / name).exists() for name in ("points.ply", "sparse"))
-    places = has_place + len(list((run.folder / PLACES).glob("[1-9]*")))
+    places = has_place + len(further_places(run.folder))
     report = run.folder / "report.html"
     title = tag("h2", facts.title)
     if report.is_file():

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from pipeline.atomic import replacing
 from pipeline.contract import Options, Splats, Viewer
+from pipeline.contract.places import earlier_places, further_places
 from pipeline.contract.recording import newest_part
 from pipeline.errors import UsageError, did_you_mean
 from stages._rendering.camera_path import (
@@ -80,7 +81,7 @@ class Model(Viewer[Config]):
             raise UsageError(f"{out} cannot be written: its folder is a file")
         if self.config.at is not None and suffix == ".mp4":
             raise UsageError("--at renders a single image: name it .png")
-        scene, keyframes = self._read(newest_part(source))
+        scene, keyframes = self._read(self._place(newest_part(source)))
         size = self._size(keyframes)
         K, T = self._cameras(scene, keyframes, size, still=suffix == ".png")
         if self._all_around:
@@ -115,6 +116,19 @@ class Model(Viewer[Config]):
                 f"{size[0]}x{size[1]}"
             )
         return PanoramaRenderer(scene, size, threads=threads)
+
+    def _place(self, source: Path) -> Path:
+        """Return the folder of the place that shows the wanted frame; else `source`."""
+        frame, others = self.config.at, [*further_places(source), *earlier_places(source)]
+        if frame is None or not others:
+            return source
+        for place in (source, *others):
+            whole = (place / SPLATS).is_file() and (place / "transforms.json").is_file()
+            if whole and RunCameras.read(place).covers(frame):
+                if place != source:
+                    self.warn(f"frame {frame} shows another place: rendering {place}")
+                return place
+        return source
 
     def _read(self, source: Path) -> tuple[Splats, RunCameras | None]:
         if not source.exists():

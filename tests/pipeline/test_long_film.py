@@ -6,9 +6,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+import pipeline
 from pipeline.config import load
 from pipeline.contract import Source
 from pipeline.contract.places import earlier_places
+from pipeline.errors import PartNotMade
 from stages._formats.ply_reader import read_ply
 from stages._rendering.scene import read_trajectory
 from tests.pipeline.test_run import Reel3d, stage
@@ -48,6 +50,11 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
         for place in earlier_places(out):
             cloud, mesh = (read_ply(place / name).xyz for name in ("points.ply", "mesh.ply"))
             assert len(mesh) == len(cloud), "the mesh is that of an earlier state"
+        first = min(pipeline.open(out).earlier_places, key=lambda one: one.cameras.index[0])
+        assert pipeline.open(first.folder).cameras.index[0] == frames[0]
+        assert len(first.events) == len(pipeline.open(out).events)
+        with pytest.raises(PartNotMade, match="it had none when the camera left it"):
+            _ = first.splats
         points.append(len(read_ply(out / "joined" / "points.ply").xyz))
     assert points[1] < points[0] / 2
     shown = here("view", out / "joined", "--screenshot", tmp_path / "way.png")

@@ -1,6 +1,8 @@
 """`reel3d render`: pictures against the photographs that they repeat, and every slip."""
 
 import json
+import shutil
+from dataclasses import replace
 
 import av
 import cv2
@@ -60,6 +62,21 @@ def test_a_frame_between_keyframes_has_a_pose_between(run_folder, tmp_path, caps
     assert main(["render", str(run_folder), "--at", "21", str(out)]) == 0
     assert "frame 21 is not a keyframe: pose interpolated from 18 and 24" in capsys.readouterr().err
     assert psnr_db(png(out), truth.images[21]) > 21
+
+
+@pytest.mark.parametrize("name", ["1", "earlier-1"])
+def test_a_frame_is_drawn_in_the_place_that_it_shows(run_folder, tmp_path, capsys, name):
+    _, views, splats = room()
+    folder, out = tmp_path / "run", tmp_path / "a.png"
+    shutil.copytree(run_folder, folder / "places" / name).joinpath("frames.parquet").unlink()
+    later = replace(views, index=views.index + 100, pts_ns=views.pts_ns + 10**10)
+    for model in ("transforms", "splats"):
+        results.export(model, folder, [(later, splats)])
+    assert main(["render", str(folder), "--at", "18", str(out)]) == 0
+    assert "frame 18 shows another place" in capsys.readouterr().err
+    assert psnr_db(png(out), views.images[3]) > 22.5
+    assert main(["render", str(folder), "--at", "118", str(out)]) == 0
+    assert capsys.readouterr().err == ""
 
 
 K_ROUND = np.array([[300.0, 0, 160], [0, 300, 90], [0, 0, 1]])

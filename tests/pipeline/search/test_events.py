@@ -20,7 +20,9 @@ def edges(
         shot = {"kind": "shot", "label": "shot 1", "start_s": 0.0, "end_s": shot_s, "track": None}
         rows.append(car | shot)
     events = pa.Table.from_pylist(rows)
-    run: Any = SimpleNamespace(parts={"events"}, events=events, places=[], finished=bool(shot_s))
+    run: Any = SimpleNamespace(
+        parts={"events"}, events=events, places=[], earlier_places=[], finished=bool(shot_s)
+    )
     run.folder = folder
     (folder / "config.yaml").write_text("track: {longest_s: 300}")
     found = (one for one in happenings(run) if one.label in ("car enters", "car leaves"))

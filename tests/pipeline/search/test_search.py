@@ -174,6 +174,36 @@ def test_the_picture_of_a_further_place_is_in_its_folder(
 
 
 @pytest.mark.slow
+def test_a_place_that_the_camera_has_left_is_searched(
+    searched: Searched, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder = shutil.copytree(searched.run.folder, tmp_path / "run")
+    earlier = folder / "places" / "earlier-2"
+    earlier.mkdir(parents=True)
+    for name in ("transforms.json", "points.ply", "images"):
+        (folder / name).rename(earlier / name)
+    best = search([folder], Question(text="a red ball")).moments[0]
+    assert best.place == "earlier-2"
+    assert searched.off_m(0, best) < 0.1
+    assert (folder / str(best.picture)).parent == earlier / "images"
+    turn = search([folder], Question(text="the camera turns left")).moments[0]
+    assert (turn.place, turn.position) == ("earlier-2", None)
+    assert turn.T_world_camera is not None
+    assert np.array_equal(picture_at(pipeline.open(folder), 2), picture_at(searched.run, 2))
+
+    near = [
+        "search",
+        str(folder),
+        "a red ball",
+        f"--near={','.join(map(str, best.position or ()))}",
+    ]
+    assert main(near) == 4, "the point is taken for one in another world"
+    assert main([*near, "--place", "earlier-2"]) == 0
+    assert "(place earlier-2)" in capsys.readouterr().out
+    assert main([*near, "--place", "kitchen"]) == main([*near[:3], "--place", "1"]) == 2
+
+
+@pytest.mark.slow
 def test_filters(searched: Searched) -> None:
     folder = [searched.run.folder]
     question = Question(text="a yellow box")
