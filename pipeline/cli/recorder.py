@@ -204,7 +204,11 @@ class Recorder:
         except DiskFull as error:
             self._make_room(error)
             return
-        self._next = PartProcess(folder, self._arguments)
+        arguments = self._arguments
+        if self._first_at is not None:
+            # Only its failure shows that it cannot connect beside the current part.
+            arguments = {**arguments, "overrides": [*arguments["overrides"], "decode.wait_s=0"]}
+        self._next = PartProcess(folder, arguments)
         self._next_at = time.monotonic()
         self._running.append(self._next)
         if self._latest and self._latest[-1].started_ns is None:

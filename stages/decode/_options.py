@@ -152,6 +152,13 @@ class CameraOptions(PackedOptions):
     connect_s: float = Field(
         10.0, ge=0.1, le=50, description="longest wait for the camera to answer, s"
     )
+    wait_s: float = Field(
+        0.0,
+        ge=0,
+        le=1e9,
+        description="try again for so long if the camera is not there at the start, s; not after a "
+        "refused password",
+    )
     read_s: float = Field(
         4.0,
         ge=0.1,

@@ -25,6 +25,8 @@ REPORT_EVERY_S = 5.0
 SLOW_REPORTS = 3
 """Number of reports in a row with newly dropped frames after which that is a warning; a start
 drops some as well."""
+GAP_S = 10.0
+"""Time of lost frames that ends a segment, as a lost connection does, s."""
 TOO_SLOW = (
     "the chain is slower than the camera; take fewer (sample.max_fps) or smaller ones "
     "(decode.max_side), or faster models"
@@ -42,6 +44,16 @@ class Segmented(Protocol):
     @property
     def index(self) -> int:
         """Number of the frame in the source."""
+        ...
+
+    @property
+    def sent(self) -> int:
+        """Number that rises with each wanted frame of a segment, also with those that are lost."""
+        ...
+
+    @property
+    def pts_ns(self) -> int:
+        """Timestamp of the frame."""
         ...
 
 
@@ -82,6 +94,7 @@ class LiveReader(ABC, Generic[T]):
         """Number of the frame after the last one that was read."""
         self._left = 0
         """Number of frames that still waited when the source was stopped."""
+        self._had_gap = False
         self._dropped = deque[int](maxlen=SLOW_REPORTS + 1)
         """Number of dropped frames at each of the latest reports."""
         if passed is not None:
@@ -136,7 +149,8 @@ class LiveReader(ABC, Generic[T]):
     def scan(self) -> Iterator[DecodedFrame]:
         """Yield the frames of one segment, waiting for it if necessary.
 
-        Yields nothing once the source was stopped or has ended.
+        It also ends where the frames of `GAP_S` are missing. Yields nothing once the source was
+        stopped or has ended.
         """
         return map(self._frame, self._segment())
 
@@ -146,11 +160,12 @@ class LiveReader(ABC, Generic[T]):
         return replace(passed, index=self._next_index)
 
     def _segment(self) -> Iterator[T]:
-        feed, segment = self._feed, None
+        feed = self._feed
+        last: T | None = None
         while not feed.stopped:
             # Read this before the queue, so that no frame queued before the end is missed.
             finished = feed.finished
-            over = finished or (segment is not None and feed.closed >= segment)
+            over = finished or (last is not None and feed.closed >= last.segment)
             item, self._pending = self._pending, None
             if item is None:
                 item = feed.queue.get(0 if over else LISTEN_S)
@@ -161,16 +176,27 @@ class LiveReader(ABC, Generic[T]):
                 if over:
                     break
                 continue
-            if segment is None:
-                segment = item.segment
-            elif item.segment != segment:
+            if last is not None and (item.segment != last.segment or self._is_gap(last, item)):
                 self._pending = item
                 break
-            self._next_index = item.index + 1
+            last, self._next_index = item, item.index + 1
             yield item
         if feed.stopped:
             self._drop_waiting()
         self._report()
+
+    def _is_gap(self, last: T, item: T) -> bool:
+        """Return whether the frames of a long time are missing between two; report the first."""
+        gap_s = (item.pts_ns - last.pts_ns) / 1e9
+        if item.sent == last.sent + 1 or gap_s < GAP_S:
+            return False
+        if not self._had_gap:
+            self._had_gap = True
+            self._stage.warn(
+                f"the frames of {gap_s:.0f} s after {last.pts_ns / 1e9:.1f} s were dropped or "
+                "damaged; events end at such a gap, and a new shot begins after it"
+            )
+        return True
 
     def _drop_waiting(self) -> None:
         """Count the frames that will not be read any more."""

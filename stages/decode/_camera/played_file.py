@@ -38,11 +38,18 @@ class Played:
     frame: DecodedFrame
     segment: int
     """Number of clock jumps before it."""
+    sent: int
+    """See `Segmented`."""
 
     @property
     def index(self) -> int:
         """Number of the frame in the recording."""
         return self.frame.index
+
+    @property
+    def pts_ns(self) -> int:
+        """Timestamp of the frame."""
+        return self.frame.pts_ns
 
 
 class FilePlayer(LiveFeed[Played]):
@@ -167,7 +174,7 @@ class FilePlayer(LiveFeed[Played]):
             return
         self.seconds = due_ns / 1e9
         self.segments, self.closed = segment + 1, segment - 1
-        self.queue.put(Played(frame, segment), self._frame_bytes)
+        self.queue.put(Played(frame, segment, self._next - 1 - self.limited), self._frame_bytes)
         self.first_received.set()
 
     def _forward_events(self) -> None:

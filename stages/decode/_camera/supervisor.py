@@ -61,6 +61,8 @@ class Received:
     pts_ns: int
     segment: int
     """Index of the connection, from 0, among those that delivered frames."""
+    sent: int
+    """See `Segmented`."""
 
 
 class ConnectionSupervisor(LiveFeed[Received]):
@@ -86,7 +88,10 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._delivering: Connection | None = None
         self._hung_connections: list[Connection] = []
         self.stream: StreamFormat | None = None
-        self._last_at = 0.0
+        self._last_at = time.monotonic()
+        """When the last frame came, or else when reading began."""
+        self._waited = False
+        """Whether it was reported that the camera is not there at the start."""
         self._breaks = 0
         self._reasons: set[str] = set()
         """Reported reasons why connecting fails in this outage, without their numbers."""
@@ -153,7 +158,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
                 return
             self.seconds = pts_ns / 1e9
             self._last_at = time.monotonic()
-            placed = Received(picture, index, pts_ns, self.segments - 1)
+            sent = index - self.limited + connection.skipped + connection.damaged
+            placed = Received(picture, index, pts_ns, self.segments - 1, sent)
         assert picture.frame is not None
         self.queue.put(placed, sum(plane.buffer_size for plane in picture.frame.planes))
         self.first_received.set()
@@ -339,6 +345,8 @@ class ConnectionSupervisor(LiveFeed[Received]):
         if self._stop.is_set() or self._time_is_up():
             return True
         if not self.segments:
+            if self._waits_for_start(connection):
+                return False
             shown = named(self._source)
             self.failed = connection.unfit or SourceError(
                 f"cannot read {shown}: {connection.trouble}"
@@ -361,11 +369,25 @@ class ConnectionSupervisor(LiveFeed[Received]):
             return True
         if connection is not self._delivering:
             self._explain_outage(connection, away_s)
-        self._hung_connections = [left for left in self._hung_connections if left.is_alive()]
-        if len(self._hung_connections) > MAX_HUNG_CONNECTIONS:
+        if self._too_many_hung():
             self._report(f"{MAX_HUNG_CONNECTIONS} connections hung; the stream ends there")
             return True
         return False
+
+    def _waits_for_start(self, connection: Connection) -> bool:
+        """Return whether a camera that has not given a picture yet is tried again, and say so."""
+        wait_s = self._options.wait_s
+        in_vain = connection.unfit is not None or connection.refused or self._too_many_hung()
+        if in_vain or time.monotonic() - self._last_at >= wait_s:
+            return False
+        if not self._waited:
+            self._waited = True
+            self._report(f"waiting up to {wait_s:g} s for the camera: {connection.trouble}")
+        return True
+
+    def _too_many_hung(self) -> bool:
+        self._hung_connections = [left for left in self._hung_connections if left.is_alive()]
+        return len(self._hung_connections) > MAX_HUNG_CONNECTIONS
 
     def _explain_outage(self, connection: Connection, away_s: float) -> None:
         """Report each reason why a camera stays away once, such as a password that was changed.

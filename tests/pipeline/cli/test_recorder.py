@@ -39,7 +39,7 @@ class Part:
     made: list["Part"]
 
     def __init__(self, folder: Path, arguments: dict[str, Any]) -> None:
-        del arguments
+        self.overrides = arguments["overrides"]
         self.folder = folder
         self.begun = self.ends = self.gives_way = self.ready = self.closed = self.killed = False
         self.failure, self.disk_full = "", False
@@ -80,7 +80,7 @@ class Stage:
         self.recorder = Recorder(
             self.recording,
             "gate",
-            {},
+            {"overrides": ["decode.wait_s=300"]},
             schedule,
             one_connection=options.pop("one_connection", False),
             say=self.said.append,
@@ -120,6 +120,10 @@ def test_the_next_part_has_a_frame_before_the_last_one_ends(stage) -> None:
     assert len(yard.after(3580)) == 1
     _, second = yard.after(11)
     assert second.begun
+    assert [part.overrides[-1] for part in (first, second)] == [
+        "decode.wait_s=300",
+        "decode.wait_s=0",
+    ]
     assert not first.ends
     yard.after(60)
     assert not first.ends, "until the next one has a frame"

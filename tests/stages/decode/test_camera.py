@@ -336,6 +336,39 @@ def test_stopping_while_it_reconnects_is_quick(film: Path) -> None:
         assert time.monotonic() - began < 15
 
 
+def test_it_can_wait_for_a_camera_that_starts_late(film: Path) -> None:
+    reported = Reported()
+    with Loopback(film, loop=True, user="u", password="secret") as server:
+        began = time.monotonic()
+        assert "(401)" in message(server.url("u:hunter2"), wait_s=60)
+        assert time.monotonic() - began < 15, "a wrong password was tried again"
+        server.kill()
+        began = time.monotonic()
+        assert "nothing listens there" in message(server.url(), wait_s=0.5)
+        assert time.monotonic() - began > 0.5
+        late = threading.Timer(0.7, server.start)
+        late.start()
+        (got,) = segments(connect(server.url("u:secret"), reported, wait_s=60, for_s=0.5))
+        late.join()
+    assert got[0] == (0, 0, 0)
+    (warning,) = reported.warnings
+    assert "waiting up to 60 s for the camera: nothing listens there" in warning
+
+
+@pytest.mark.slow
+def test_a_long_gap_of_damaged_pictures_ends_the_segment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stages.decode._camera.live_reader.GAP_S", 0.5)
+    reported = Reported()
+    options = {"g": "30", "tune": "zerolatency"}
+    film = write_video(tmp_path / "plain.mp4", map(numbered, range(90)), options=options)
+    with Loopback(film, loop=True, damage="40") as server:
+        first, second = segments(connect(server.url(), reported, for_s=2.7))
+    assert [first[-1][2], second[0][2]] == [39, 60]
+    assert figures(reported)["reconnects"] == 0
+
+
 def test_it_can_give_up(film: Path) -> None:
     reported = Reported()
     with Loopback(film, loop=True) as server:

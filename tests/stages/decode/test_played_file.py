@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +53,26 @@ def test_frames_are_those_of_the_file_at_its_real_speed(tmp_path: Path) -> None:
     live.close()
     assert figures(reported)["received_frames"] == 31
     assert (reported.warnings, reported.losses) == ([], [])
+
+
+def test_a_segment_ends_at_a_long_gap_of_dropped_frames_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stages.decode._camera.live_reader.GAP_S", 0.3)
+    # Nothing is missing in the pause after the fifth frame.
+    ticks = [*range(0, 500, 100), *range(900, 3400, 100)]
+    path = write_video(tmp_path / "film.mkv", map(numbered, range(30)), ticks=ticks)
+    reported = Reported()
+    with closing(read(path, "camera", reported, buffer_frames=6)) as reader:
+        first = list[int]()
+        for frame in reader.scan():
+            first.append(frame.index)
+            time.sleep(1.5 if frame.index == 7 else 0)
+        second = [frame.index for frame in reader.scan()]
+    assert first == list(range(8))
+    assert second == list(range(second[0], 30))
+    assert "after 1.1 s were dropped or damaged; events end at such a gap" in reported.warnings[0]
+    assert len(played(path, Reported(), max_fps=1, for_s=1.2)) == 1, "unwanted frames make a gap"
 
 
 def test_a_pause_of_the_recorder_is_not_waited_for(tmp_path: Path) -> None:
