@@ -42,6 +42,7 @@ __all__ = [
     "is_override",
     "load",
     "presets",
+    "usual_preset",
 ]
 
 LARGEST_FILE_BYTES = 1 << 20
@@ -102,6 +103,11 @@ class RunConfig:
             else:
                 tree[choice.step] = {"model": choice.model, **values}
         return tree
+
+
+def usual_preset(uris: Iterable[str]) -> str:
+    """Return the preset of a job that names none: cameras need one whose memory stays flat."""
+    return "live" if all(map(is_camera, uris)) else "default"
 
 
 def presets() -> dict[str, Path]:

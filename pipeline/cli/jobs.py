@@ -16,7 +16,7 @@ from rich.table import Table
 
 from pipeline.cli.argument_types import priority, share
 from pipeline.cli.shared_options import add_license_option
-from pipeline.config import is_override, load, presets
+from pipeline.config import is_override, load, presets, usual_preset
 from pipeline.errors import UsageError
 from pipeline.jobs.client import DEFAULT, JobServer, connect
 from pipeline.jobs.status import CANCELED, age, exit_code, reason, row, state
@@ -56,7 +56,9 @@ def add_jobs(commands: Any) -> None:
     )
     submit.add_argument("--out", metavar="FOLDER", help="run folder (default: runs/<job>)")
     preset = submit.add_mutually_exclusive_group()
-    preset.add_argument("--preset", default="default", help=f"one of {', '.join(presets())}")
+    preset.add_argument(
+        "--preset", help=f"one of {', '.join(presets())} (default: live for cameras, else default)"
+    )
     preset.add_argument("--config", type=Path, help="YAML file of this machine")
     submit.add_argument("--resume", action="store_true", help="do only what is missing in --out")
     submit.add_argument(
@@ -149,9 +151,10 @@ def _order(options: argparse.Namespace, job: str, *, installed: bool) -> Order:
     uris = [plain_path(word) for word in options.words if not is_override(word)]
     if not uris:
         raise UsageError("no source given; name a video, a folder of images or an address")
+    preset = options.preset or usual_preset(uris)
     for uri in uris:
         check_scheme(uri, scrub(uri))
-        load(preset=options.preset, file=options.config, overrides=overrides, uri=uri)
+        load(preset=preset, file=options.config, overrides=overrides, uri=uri)
     remote: bool = options.remote_paths
     sources = [absolute(uri, remote=remote) for uri in uris]
     out: str | None = options.out
@@ -162,7 +165,7 @@ def _order(options: argparse.Namespace, job: str, *, installed: bool) -> Order:
         sources=tuple(sources),
         out=str(Path(out or f"runs/{job}").absolute()),
         overrides=tuple(overrides),
-        preset=options.preset,
+        preset=preset,
         config=options.config,
         priority=options.priority,
         share=options.share,

@@ -32,14 +32,12 @@ from pipeline.contract.wall_clock import started_at
 from pipeline.errors import DiskFull, Reel3dError
 from pipeline.signals import start_child
 from pipeline.telemetry import Meter, SilentListener, configure
-from pipeline.worker import keep_freed, stop_sources
+from pipeline.worker import keep_freed, keep_stopping_sources
 
 __all__ = ["PartProcess"]
 
 NICENESS = 10
 """Of a part that is finished while the next one is recorded; see `nice(1)`."""
-ASK_AGAIN_S = 0.5
-"""The camera may not be open yet when it is to be ended."""
 
 LAST_WORDS_S = 1.0
 
@@ -198,9 +196,7 @@ def _say(tell: IO[str], line: str) -> None:
 
 def _end_camera_when_told(lines: IO[bytes]) -> None:
     lines.read()
-    while True:
-        stop_sources()
-        time.sleep(ASK_AGAIN_S)
+    keep_stopping_sources()
 
 
 def main() -> int:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from pipeline.errors import SourceError, UsageError
+from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.sources import is_camera, mask, secret_in
 
 __all__ = ["CLUSTER", "Order", "absolute", "checkout", "new_id", "pack"]
@@ -119,6 +120,7 @@ class Order:
             # Same as Ctrl-C: the run stops so that `--resume` can continue it.
             "RAY_JOB_STOP_SIGNAL": "SIGINT",
             "RAY_JOB_STOP_WAIT_TIME_S": str(FINISH_WAIT_S if self.live else STOP_WAIT_S),
+            **(LIVE_SETTINGS if self.live else {}),
         }
         environment: dict[str, Any] = {"env_vars": env_vars}
         if package is not None:

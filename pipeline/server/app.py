@@ -35,7 +35,7 @@ from starlette.routing import Route
 
 from pipeline.api import open as open_run
 from pipeline.ask import Summary, ask, prompt_for, summarize
-from pipeline.config import alone, presets
+from pipeline.config import alone, presets, usual_preset
 from pipeline.contract.chat import find_chat
 from pipeline.contract.stage import CHAT
 from pipeline.errors import DiskFull, Reel3dError, UsageError
@@ -131,7 +131,7 @@ class Submission(_Input):
         pattern=SOURCE, max_length=2000, description="http, https, rtsp, rtsps, s3 or gs address"
     )
     name: str = Field("", max_length=100, description="name of the run; empty: from the address")
-    preset: Preset = "default"
+    preset: Preset | None = Field(None, description="unset: live for a camera, else default")
     options: dict[str, dict[str, Value]] = Field(
         default_factory=dict[str, dict[str, Value]],
         description='options by step, such as {"splat": {"model": "none"}}',
@@ -362,7 +362,8 @@ def create_app(settings: Settings) -> FastAPI:
         except ValueError:
             raise HTTPException(400, "source is not a valid address") from None
         name = wanted.name or Path(parts.path).stem or str(host)
-        return jobs.submit(wanted.source, name, wanted.preset, wanted.options)
+        preset = wanted.preset or usual_preset([wanted.source])
+        return jobs.submit(wanted.source, name, preset, wanted.options)
 
     @app.get("/api/jobs", dependencies=guarded, responses=refused())
     def all_jobs() -> list[Job]:

@@ -12,7 +12,6 @@ import os
 import signal
 import sys
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +20,9 @@ from pipeline.api.display import ListenerDisplay
 from pipeline.errors import NotResumable, Reel3dError
 from pipeline.storage import free_folder
 from pipeline.telemetry import Meter
-from pipeline.worker import stop_sources
+from pipeline.worker import keep_stopping_sources
 
 __all__ = ["main"]
-
-ASK_AGAIN_S = 0.1
-"""The camera may not be open yet when it is to be stopped."""
 
 
 class _Printed:
@@ -70,9 +66,7 @@ def _follow_server(end_cameras: threading.Event) -> None:
 
 def _stop_camera(end_cameras: threading.Event) -> None:
     end_cameras.wait()
-    while True:
-        stop_sources()
-        time.sleep(ASK_AGAIN_S)
+    keep_stopping_sources()
 
 
 def main(wanted: dict[str, Any]) -> int:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import IO, Any
 
 from pipeline.errors import Reel3dError, WorkerDied
+from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.server.jobs import Job, Jobs, State
 from pipeline.sources import is_camera
 
@@ -146,6 +147,8 @@ class JobRunner:
             "options": job.options,
             "address": self._address,
         }
+        live = is_camera(job.source)
+        path = os.pathsep.join(entry for entry in sys.path if entry)
         process = subprocess.Popen(
             [sys.executable, "-m", "pipeline.server.job_process"],
             # The process ends itself when this pipe is closed, as it is when the server dies.
@@ -153,11 +156,11 @@ class JobRunner:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(entry for entry in sys.path if entry)},
+            env={**(LIVE_SETTINGS if live else {}), **os.environ, "PYTHONPATH": path},
             # While it lives, no other server runs the job.
             pass_fds=[held.fileno()],
         )
-        running = _Process(process, live=is_camera(job.source))
+        running = _Process(process, live=live)
         # Not as an argument, which every user could read: the address may hold a login.
         running.send(json.dumps(wanted))
         self._processes[job.id] = running

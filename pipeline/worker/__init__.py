@@ -5,7 +5,12 @@ Read `protocol.py` first, then `stage_host.py`.
 """
 
 from pipeline.worker.allocator import give_back, keep_freed
-from pipeline.worker.child_process import ChildProcess, StageBug, stop_sources
+from pipeline.worker.child_process import (
+    ChildProcess,
+    StageBug,
+    keep_stopping_sources,
+    stop_sources,
+)
 from pipeline.worker.clip_metadata import ClipMetadata
 from pipeline.worker.event_log import EventLog
 from pipeline.worker.failure_policy import Verdict, judge_source, judge_stage, no_frames, one_line
@@ -73,6 +78,7 @@ __all__ = [
     "judge_source",
     "judge_stage",
     "keep_freed",
+    "keep_stopping_sources",
     "kind_of",
     "mark_location",
     "no_frames",

@@ -26,7 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from importlib import import_module
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, NoReturn
 
 from pipeline.contract import Context, Event, Source, Stage
 from pipeline.contract.stage import find, iterate, options_of
@@ -40,7 +40,7 @@ from pipeline.worker.protocol import Failure
 from pipeline.worker.transfer import receive, send
 from pipeline.worker_process import WorkerProcess, take_process
 
-__all__ = ["ChildProcess", "StageBug", "stop_sources"]
+__all__ = ["ChildProcess", "StageBug", "keep_stopping_sources", "stop_sources"]
 
 CHILD_GRACE_S = 5.0
 """Time for a child to close its stages, s."""
@@ -271,6 +271,8 @@ class ChildProcess:
         return f"{self._name}: its process {how}{f'; its last words: {last[:200]}' if last else ''}"
 
 
+STOP_AGAIN_S = 0.1
+
 _heads: set[ChildProcess] = set()
 """Child processes that read a source."""
 
@@ -279,6 +281,13 @@ def stop_sources() -> None:
     """Stop all sources that this process reads; what was read so far is processed."""
     for worker in list(_heads):
         worker.stop()
+
+
+def keep_stopping_sources() -> NoReturn:
+    """Stop the sources of this process, also those that it opens later; for a daemon thread."""
+    while True:
+        stop_sources()
+        time.sleep(STOP_AGAIN_S)
 
 
 class _Stopping:

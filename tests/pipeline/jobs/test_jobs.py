@@ -26,6 +26,7 @@ import pytest
 
 from pipeline.cli import jobs
 from pipeline.cli.main import main
+from pipeline.config import usual_preset
 from pipeline.contract.event_feed import FEED
 from pipeline.errors import SourceError, UsageError
 from pipeline.jobs import client as job_server
@@ -423,6 +424,14 @@ def test_the_command_line_survives_the_shell() -> None:
     assert full.endswith("--config submitted.yaml --priority -2 --share 0.25 --resume")
     with pytest.raises(UsageError, match="submit them as several jobs"):
         _ = an_order(sources=("/" + "a" * 100,) * 2000).line
+
+
+def test_a_job_of_cameras_is_set_up_as_watch_is() -> None:
+    camera = "rtsp://cam/1"
+    assert usual_preset([camera]) == "live"
+    assert usual_preset([camera, "/a.mp4"]) == "default"
+    assert "MALLOC_ARENA_MAX" in an_order(sources=(camera,)).environment(None)["env_vars"]
+    assert "MALLOC_ARENA_MAX" not in an_order().environment(None)["env_vars"]
 
 
 def test_what_the_dashboard_shows_holds_no_secret(capfd: Say) -> None:

@@ -350,6 +350,9 @@ def test_a_canceled_camera_is_finished_and_its_login_is_not_kept(
             id = server.client.post("/api/jobs", json={"source": camera.url()}).json()["id"]
             while server.job(id, "running")["reached_s"] < 1:
                 time.sleep(0.1)
+            assert server.job(id, "running")["preset"] == "live"
+            children = psutil.Process(server.process.pid).children()
+            assert any(one.environ().get("MALLOC_ARENA_MAX") == "1" for one in children)
             for _ in range(2):
                 server.client.post(f"/api/jobs/{id}/cancel")
             assert "interrupted" in server.job(id, "cancelled")["error"]
