@@ -6,11 +6,10 @@ import time
 
 __all__ = ["CameraClock", "SystemClock"]
 
-BACK_NS = 1_000_000_000
-"""Backward step above which the camera's clock counts as reset, ns; less is out-of-order
-delivery."""
+JUMP_NS = 500_000_000
+"""Step of the camera's clock, backward or into the future, above which it counts as reset, ns."""
 AHEAD_NS = 2_000_000_000
-"""Lead over the locally elapsed time above which the camera's clock counts as reset, ns."""
+"""Lead over the locally elapsed time above which it does so too, however it came about, ns."""
 BURST_NS = 10_000_000_000
 """The same for the first frames of a stream, which may be old and arrive together."""
 LEAST_STEP_NS = 5_000_000
@@ -149,7 +148,8 @@ class CameraClock:
             latest = self.time_ns(arrived_ns) + (AHEAD_NS if self._dated else BURST_NS)
             if out > latest and not self.by_arrival:
                 self._count_gain(out - latest, arrived_ns)
-            if not last - BACK_NS <= out <= latest:
+            lead_ns = min(out - last - waited, out - self.time_ns(arrived_ns))
+            if not last - JUMP_NS <= out <= latest or (self._dated and lead_ns > JUMP_NS):
                 out = min(last + max(self.step_ns, waited), latest)
                 self._offset_ns = None
             if out <= last:
@@ -162,7 +162,7 @@ class CameraClock:
             if self.by_arrival and self._dated:
                 self._offset_ns += self._follow(delay_ns, waited)
             else:
-                self._offset_ns += self._correct(delay_ns, arrived_ns)
+                self._offset_ns += self._correct(delay_ns, arrived_ns, out - (last or 0))
         self._last_ns, self._arrived_ns = out, arrived_ns
         return out
 
@@ -180,19 +180,20 @@ class CameraClock:
             self._gains, self._gained_ns = [*self._gains, arrived_ns], 0
             self.by_arrival = len(self._gains) >= GAINS
 
-    def _correct(self, delay_ns: int, arrived_ns: int) -> int:
+    def _correct(self, delay_ns: int, arrived_ns: int, step_ns: int) -> int:
         """Return what to add to the next timestamps.
 
         Args:
             delay_ns: Locally elapsed time minus the timestamp of this frame, ns.
             arrived_ns: See `place`.
+            step_ns: Time since the frame before, ns.
         """
         if self._least_delay_ns is None or delay_ns < self._least_delay_ns:
             self._least_delay_ns = delay_ns
         if arrived_ns - self._window_ns >= WINDOW_NS:
             self._correction_ns = self._least_delay_ns
             self._window_ns, self._least_delay_ns = arrived_ns, None
-        most = int(SLEW * self.step_ns)
+        most = int(SLEW * step_ns)
         now_ns = max(-most, min(self._correction_ns, most))
         self._correction_ns -= now_ns
         return now_ns

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any, Protocol
@@ -241,7 +241,8 @@ class Connection(threading.Thread):
         suspects = PROBED_PICTURES + self._rate if self.lost_packets else 0
         # A slow camera has sent far fewer.
         suspect_until = intact_at + self._options.read_s
-        backlog = Backlog(self._packets(container, stream))
+        packets = self._packets(container, stream)
+        backlog = Backlog(packets)
         try:
             for number, packet in enumerate(backlog):
                 if self._abandoned:
@@ -277,11 +278,13 @@ class Connection(threading.Thread):
                 if not decoder.broken:
                     intact_at = self.last_packet_at
         finally:
+            # It holds the last packet, which must not outlive the container.
+            packets.close()
             if self._holds_last and not self._abandoned:
                 decoder.reject_last()
             self._deliver(decoder.drain(), base)
 
-    def _packets(self, container: InputContainer, stream: VideoStream) -> Iterator[Packet[Any]]:
+    def _packets(self, container: InputContainer, stream: VideoStream) -> Generator[Packet[Any]]:
         """Yield packets until the camera ends the stream or falls silent."""
         self.last_packet_at = time.monotonic()
         read_s = self._options.read_s
@@ -290,7 +293,7 @@ class Connection(threading.Thread):
                 for packet in container.demux(stream):
                     before, self.last_packet_at = self.last_packet_at, time.monotonic()
                     self._waited_s = self.last_packet_at - before
-                    yield packet
+                    yield _copied(packet) if self._input.lends_packets else packet
                     # FFmpeg's parser holds every picture until the next one begins. When a read
                     # takes too long, it returns the last one, and then waits as long again.
                     if self._waited_s >= read_s >= self.patience_s:
@@ -367,3 +370,15 @@ class Connection(threading.Thread):
             return trouble
         said = getattr(error, "strerror", None) or type(error).__name__
         return Trouble(one_line(str(said)).replace(self._source.uri, named(self._source)))
+
+
+def _copied(packet: Packet[Any]) -> Packet[Any]:
+    """Return a packet that owns its data."""
+    if not packet.size:
+        return packet
+    own: Packet[Any] = Packet(packet.size)
+    own.update(packet)
+    own.stream, own.time_base = packet.stream, packet.time_base
+    own.pts, own.dts = packet.pts, packet.dts
+    own.is_keyframe, own.is_corrupt = packet.is_keyframe, packet.is_corrupt
+    return own

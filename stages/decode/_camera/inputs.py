@@ -30,6 +30,9 @@ class CameraInput(Protocol):
 
     exclusive: ClassVar[bool]
     """Whether it must be closed before it can be opened again."""
+    lends_packets: ClassVar[bool]
+    """Whether its packets are buffers of a driver, which are unmapped when it is closed. Frames
+    that are not compressed would go on using them."""
 
     def open(self, *, again: bool) -> InputContainer:
         """Connect; raises errors of FFmpeg and the system.

@@ -83,6 +83,7 @@ class NetworkCamera:
     """A camera that is reached over RTSP."""
 
     exclusive: ClassVar[bool] = False
+    lends_packets: ClassVar[bool] = False
 
     def __init__(self, uri: str, options: CameraOptions) -> None:
         self._uri = uri

@@ -53,6 +53,7 @@ class UsbCamera:
     """A camera of this machine."""
 
     exclusive: ClassVar[bool] = True
+    lends_packets: ClassVar[bool] = True
     form = "v4l2"
 
     def __init__(self, path: str, options: CameraOptions) -> None:
@@ -73,7 +74,13 @@ class UsbCamera:
     def open(self, *, again: bool) -> InputContainer:
         """Open the device; see `CameraInput`."""
         del again
-        return av.open(self._path, format=self.form, options={**self.asked, "fflags": NOT_BLOCKING})
+        return av.open(
+            self._path,
+            format=self.form,
+            # FFmpeg waits for the first picture, and would keep the device for ever.
+            timeout=(self._options.connect_s, None),
+            options={**self.asked, "fflags": NOT_BLOCKING},
+        )
 
     def trouble(
         self, error: Exception, log: str, *, connected: bool, silence: str

@@ -66,6 +66,13 @@ def test_a_clock_that_drifts_stays_with_that_of_this_machine(speed: float, early
     assert max(abs(late[15_000]), *np.abs(late[-1500:])) < 0.25e9
 
 
+def test_a_drift_is_corrected_at_a_lower_frame_rate_than_the_first() -> None:
+    clock = CameraClock(STEP)
+    clock.backdate()
+    times = [clock.place(round(1.001e9 * n), n * 10**9) for n in range(1500)]
+    assert abs(times[-1] - 1499 * 10**9) < 0.1e9
+
+
 def test_first_frames_that_were_held_back_are_no_drift() -> None:
     clock, zero = CameraClock(STEP), 10**12
     times = [clock.place(n * STEP, zero + max(n, 30) * STEP) for n in range(35)]
@@ -86,7 +93,7 @@ def test_a_stream_starts_when_its_first_picture_was_sent(film: Path) -> None:
     assert -0.1 < datetime.fromisoformat(reader.probe.started_at).timestamp() - sent_at < 0.5
 
 
-@pytest.mark.parametrize("jump_s", [-3600, 3, 7200])
+@pytest.mark.parametrize("jump_s", [-3600, -1, 1, 2, 3, 7200])
 def test_a_clock_that_is_set_leaves_no_mark(jump_s: int) -> None:
     clock = CameraClock(STEP)
     clock.backdate()

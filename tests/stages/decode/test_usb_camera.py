@@ -1,11 +1,16 @@
 """USB cameras, without one: what is asked of FFmpeg, what its errors mean, and what they send.
 
 A named pipe stands in for the device. It delivers the same packets (raw pictures, or JPEGs without
-Huffman tables), through another demuxer of FFmpeg; only the kernel's interface is not tested.
+Huffman tables), through another demuxer of FFmpeg. For FFmpeg's own demuxer of such devices, a
+preloaded library stands in for the kernel.
 """
 
+import json
 import os
 import re
+import shutil
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -133,3 +138,70 @@ def test_pictures_come_and_come_again_after_it_was_unplugged(
     assert np.diff(times).min() > 0
     assert re.search(r"the connection was lost at 1\.\d s", reported.warnings[0])
     assert "was back after" in reported.warnings[1]
+
+
+READS_THE_DEVICE = """
+import gc, json, sys
+from pipeline.errors import SourceError
+from tests.support.media import Reported, read
+
+reported, segments = Reported(), []
+try:
+    reader = read("/dev/video77", "camera", reported, **json.loads(sys.argv[1]))
+    while len(segments) < 2:
+        segments.append(list(reader.scan()))
+    reader.close()
+except SourceError as error:
+    segments = [[], str(error)]
+gc.collect()
+levels = [int(frame.rgb()[0, 0, 0]) for frame in segments[0]]
+print(json.dumps([levels, len(segments[1]), reported.warnings or segments[1]]))
+"""
+
+
+@pytest.fixture(scope="module")
+def kernel(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Any]:
+    """Reads two connections in a process that has `tests/support/v4l2_device.c` loaded."""
+    root = Path(__file__).parents[3]
+    library = tmp_path_factory.mktemp("v4l2") / "device.so"
+    if not (shutil.which("cc") and Path("/usr/include/linux/videodev2.h").is_file()):
+        pytest.skip("needs a C compiler and the headers of Linux")
+    source = root / "tests" / "support" / "v4l2_device.c"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+
+    def run(plan: str, **options: Any) -> Any:
+        done = subprocess.run(
+            [sys.executable, "-c", READS_THE_DEVICE, json.dumps(options)],
+            env={**os.environ, "LD_PRELOAD": str(library), "V4L2_PLAN": plan},
+            cwd=root,
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)
+
+    return run
+
+
+@pytest.mark.slow
+def test_frames_outlive_the_buffers_of_the_device(kernel: Callable[..., Any]) -> None:
+    levels, _, warnings = kernel("u20")
+    assert levels == pytest.approx([n * 10 * 255 / 219 for n in range(20)], abs=4)
+    assert "it was unplugged" in warnings[0]
+
+
+@pytest.mark.slow
+def test_a_device_that_opens_and_sends_nothing_is_opened_again(kernel: Callable[..., Any]) -> None:
+    _, count, warnings = kernel("u20,s0,u10", connect_s=1, read_s=0.5, for_s=20)
+    assert count == 10
+    assert "was back after" in warnings[1]
+    assert "video77: it sent nothing" in kernel("s0", connect_s=1, read_s=0.5)[2]
+
+
+@pytest.mark.slow
+def test_a_device_that_is_refused_is_closed_with_its_first_pictures(
+    kernel: Callable[..., Any],
+) -> None:
+    assert "max_pixels" in kernel("u20", max_pixels=1000)[2]
