@@ -58,7 +58,8 @@ def object_evidence(samples: FlowSamples, fit: PlanarFit) -> float:
         samples: The flow of one pair.
         fit: Its dominant motion.
     """
-    seen = samples.weight > TEXTURED
+    slower = np.linalg.norm(samples.flow, axis=1) < np.linalg.norm(fit.fitted, axis=1)
+    seen = (samples.weight > TEXTURED) & ~(samples.near_overlay & slower)
     if seen.sum() < 2 * LEAST_CELLS:
         return 0.0
     at, residual, pixel = samples.at[seen], fit.residual[seen], samples.pixel

@@ -31,6 +31,9 @@ FIXED = -1.0
 BLEED = 0.025
 """Distance in widths over which overlays fixed in the frame slow down the flow beside them: DIS
 matches patches of 8 px on a downscaled image and smooths the result."""
+FAR_BLEED = 0.1
+"""Distance in widths up to which they do so in places: one such patch, if flow is computed at 320
+px."""
 SPARSE_SHARE = 0.5
 """Share of cells with known flow at their sample below which the flow model is sparse."""
 
@@ -48,6 +51,8 @@ class FlowSamples:
     """float64 [N] in 0..1: confidence squared times texture."""
     confidence: Array
     """float64 [N] in 0..1: confidence of the flow."""
+    near_overlay: Array
+    """bool [N]: whether an overlay may have slowed it down."""
     cell: Array
     """int64 [N, 2]: row and column of the cell."""
     cells: tuple[int, int]
@@ -71,10 +76,11 @@ def sample_flow(
     n = step // reduce
     size = (max(w // reduce, 1), max(h // reduce, 1))
     texture = _texture(image, size)
+    near = np.zeros(size[::-1], np.bool_)
     if fixed is not None:
         small = cv2.resize(fixed.astype(np.uint8), size, interpolation=cv2.INTER_NEAREST)
-        side = 2 * round(BLEED * size[0]) + 1
-        texture[cv2.dilate(small, np.ones((side, side), np.uint8)) > 0] = FIXED
+        texture[_around(small, BLEED)] = FIXED
+        near = _around(small, FAR_BLEED)
     rows, columns = max(size[1] // n, 1), max(size[0] // n, 1)
     tall, wide = min(n, size[1]), min(n, size[0])
     cells = texture[: rows * tall, : columns * wide].reshape(rows, tall, columns, wide)
@@ -103,10 +109,19 @@ def sample_flow(
         flow=moved,
         weight=sure**2 * np.minimum(textured, 1.0),
         confidence=sure,
+        near_overlay=near[
+            np.minimum(y // reduce, size[1] - 1), np.minimum(x // reduce, size[0] - 1)
+        ],
         cell=np.stack([row, column], axis=1),
         cells=(rows, columns),
         pixel=1 / min(w, WORKING_WIDTH),
     )
+
+
+def _around(mask: Array, widths: float) -> Array:
+    """Return the pixels up to a distance from those of a mask, uint8 [h, w], as bool."""
+    side = 2 * round(widths * mask.shape[1]) + 1
+    return cv2.dilate(mask, np.ones((side, side), np.uint8)) > 0
 
 
 def _texture(image: Array, size: tuple[int, int]) -> Array:

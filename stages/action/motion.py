@@ -121,7 +121,7 @@ class Model(Stage[Config]):
     """
 
     scope = "stream"
-    version = 7
+    version = 8
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)

@@ -62,7 +62,8 @@ def dense_motion(
 ) -> Motion:
     """Return the flow of every pair, computed on lumas of up to `working_side` and scaled up.
 
-    Frames with a side under `SMALLEST_PX` at the working size get zero flow with zero confidence.
+    Frames with a side under `SMALLEST_PX` at the working size get zero flow with zero confidence,
+    and so does the padding around a picture of another shape.
 
     Args:
         frames: A clip.
@@ -73,11 +74,34 @@ def dense_motion(
     flow = np.zeros((max(count, 0), h, w, 2), np.float32)
     trust = np.zeros((max(count, 0), h, w), np.float32)
     gray = lumas(frames, working_side)
-    if min(gray[0].shape) >= SMALLEST_PX:
+    box = _inside_padding(frames, gray[0].shape)
+    if min(gray[0][box].shape) >= SMALLEST_PX:
         for t in range(count):
-            forward, weight = _both_ways(gray[t], gray[t + 1], flow_between)
+            first, second = (np.ascontiguousarray(one[box]) for one in gray[t : t + 2])
+            forward, weight = _both_ways(first, second, flow_between)
+            if first.shape != gray[0].shape:
+                forward, weight = (_placed(one, box, gray[0].shape) for one in (forward, weight))
             scale_flow(forward, weight, flow[t], trust[t])
     return Motion(clip=frames.clip, flow=flow, confidence=trust)
+
+
+def _inside_padding(frames: Frames, shape: tuple[int, ...]) -> tuple[slice, slice]:
+    """Return the rows and columns of lumas of a shape that hold the pictures of a clip.
+
+    The edge of the padding stays in place, and would slow down the flow beside it.
+    """
+    if frames.invalid is None:
+        return slice(None), slice(None)
+    padding = frames.invalid.all(axis=0).astype(np.float32)
+    inside = cv2.resize(padding, shape[::-1], interpolation=cv2.INTER_AREA) == 0
+    left, top, width, height = cv2.boundingRect(inside.astype(np.uint8))
+    return slice(top, top + height), slice(left, left + width)
+
+
+def _placed(part: FloatArray, box: tuple[slice, slice], shape: tuple[int, ...]) -> FloatArray:
+    whole = np.zeros((*shape, *part.shape[2:]), part.dtype)
+    whole[box] = part
+    return whole
 
 
 def _both_ways(

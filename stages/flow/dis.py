@@ -30,6 +30,8 @@ class Config(FlowOptions):
 class Model(Stage[Config]):
     """Flow by gradient descent on patches; accurate up to about 25 px of motion at 640 px."""
 
+    version = 2
+
     def open(self, context: Context) -> None:
         """Set the number of threads."""
         super().open(context)

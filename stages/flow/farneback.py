@@ -24,6 +24,8 @@ class Config(FlowOptions):
 class Model(Stage[Config]):
     """Smooth flow; slower than DIS and weaker at large motion, but without patch artifacts."""
 
+    version = 2
+
     def open(self, context: Context) -> None:
         """Set the number of threads."""
         super().open(context)

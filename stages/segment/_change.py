@@ -49,7 +49,7 @@ class ComparedImage:
     """A frame at the resolution at which motion is detected."""
 
     gray: Array
-    """float32 [H, W]: gray levels."""
+    """float32 [H, W]: gray levels; negative where the scene is hidden."""
     low: Array
     """float32 [H, W]: lowest gray level of each pixel if edges shift slightly."""
     high: Array
@@ -58,8 +58,11 @@ class ComparedImage:
     """float32 [H, W]: gradient magnitude, gray levels per pixel."""
 
     @classmethod
-    def of(cls, image: Array, size: tuple[int, int]) -> Self:
-        """Convert an RGB image, uint8 [H, W, 3], at the given size (width, height)."""
+    def of(cls, image: Array, size: tuple[int, int], hidden: Array | None = None) -> Self:
+        """Convert an RGB image, uint8 [H, W, 3], at the given size (width, height).
+
+        What moves into the `hidden` pixels, bool of that size, leaves the image as at its border.
+        """
         luma = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
         gray = cv2.resize(luma, size, interpolation=cv2.INTER_AREA).astype(np.float32)
         dx = cv2.Sobel(gray, cv2.CV_32F, 1, 0, scale=1 / 8)
@@ -67,9 +70,10 @@ class ComparedImage:
         window = np.ones((3, 3), np.uint8)
         low, high = cv2.erode(gray, window), cv2.dilate(gray, window)
         part = np.float32(SLIDES_PX)
-        return cls(
-            gray, gray + part * (low - gray), gray + part * (high - gray), cv2.magnitude(dx, dy)
-        )
+        low, high = gray + part * (low - gray), gray + part * (high - gray)
+        if hidden is not None:
+            gray[hidden] = UNSEEN
+        return cls(gray, low, high, cv2.magnitude(dx, dy))
 
     def halved(self) -> Self:
         """Return the frame at half the size."""

@@ -61,14 +61,15 @@ def moving_patches(
     if count > 1:
         flow = np.stack([resized(f, size, cv2.INTER_NEAREST) for f in motion.flow])
         trust = [cv2.resize(c, size, interpolation=cv2.INTER_NEAREST) for c in motion.confidence]
-        ignored = None
+        hidden = ignored = None
         if fixed is not None:
             covered = cv2.resize(fixed.astype(np.uint8), size, interpolation=cv2.INTER_NEAREST) > 0
+            hidden = cv2.resize(fixed.astype(np.float32), size, interpolation=cv2.INTER_AREA) > 0
             # Change is averaged over windows, which may contain a part of the overlay.
             ignored = grown(covered, WINDOW)
             for confidence in trust:
                 confidence[ignored] = 0
-        pictures = [ComparedImage.of(image, size) for image in frames.images]
+        pictures = [ComparedImage.of(image, size, hidden) for image in frames.images]
         pixel = max(size) / min(max(height, width), FLOW_SIDE)
         apart_ns = np.diff(frames.pts_ns)
         pairs = [

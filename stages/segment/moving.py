@@ -35,7 +35,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Patches whose motion or change the camera does not explain."""
 
-    version = 4
+    version = 5
 
     def open(self, context: Context) -> None:
         """Set the number of threads."""

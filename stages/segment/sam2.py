@@ -86,7 +86,7 @@ class _TrackedObject:
 class Model(LearnedSegmenter[Config]):
     """Object masks, each with one number in all frames of a clip."""
 
-    version = 3
+    version = 4
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)

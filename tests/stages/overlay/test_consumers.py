@@ -5,8 +5,11 @@ from pathlib import Path
 
 import cv2
 import numpy as np
+import pytest
 
 from pipeline.contract import Overlay
+from stages.action._objects import object_evidence
+from stages.action._planar import fit_plane
 from stages.action._samples import sample_flow
 from tests.support import results
 from tests.support.motions import clip_of, opened, texture
@@ -37,6 +40,40 @@ def test_a_logo_is_not_a_thing_that_moves() -> None:
     found = segment.process(frames, motion, Overlay(clip=frames.clip, mask=covered))
     assert len(found.frame) == 0
     assert not found.moving.any()
+
+
+@pytest.mark.parametrize("padding", [False, True], ids=["bars", "padding"])
+def test_what_moves_behind_an_overlay_is_no_object(padding: bool) -> None:
+    """A quick pan, with the coarse flow of a live camera."""
+    wide = texture(360, 1000)
+    film = np.stack([wide[:, 24 * i : 24 * i + 640] for i in range(12)])
+    covered = np.zeros(film.shape[:3], bool)
+    covered[:, :, :80] = covered[:, :, -80:] = True
+    film[covered] = 0
+    frames = clip_of(film, np.arange(len(film)) * 100_000_000)
+    frames = replace(frames, invalid=covered if padding else None)
+    overlay = Overlay(clip=frames.clip, mask=None if padding else covered[0])
+    motion = opened("flow", "dis", working_side=320).process(frames)
+    if padding:
+        assert not motion.confidence[covered[1:]].reshape(11, 360, 160)[..., :70].any()
+        assert np.median(motion.flow[:, :, 120:130, 0]) == pytest.approx(-24, abs=0.5)
+    assert len(opened("segment", "moving").process(frames, motion, overlay).frame) == 0
+
+
+def test_flow_that_an_overlay_slows_down_is_no_object() -> None:
+    covered = np.zeros((360, 640), bool)
+    covered[30:90, 470:600] = True
+    flow, sure = np.zeros((360, 640, 2), np.float32), np.ones((360, 640), np.float32)
+
+    def evidence(camera_px: float, beside_px: float, left: int) -> float:
+        flow[..., 0] = camera_px
+        flow[20:100, left : left + 60, 0] = beside_px
+        samples = sample_flow(flow, sure, texture(360, 640), covered)
+        return object_evidence(samples, fit_plane(samples))
+
+    assert evidence(10, 0, left=415) == 0
+    assert evidence(10, 0, left=100) > 0.5
+    assert evidence(0, 10, left=415) > 0.5, "a fixed camera is blind beside its clock"
 
 
 def test_keyframes_have_the_mask_that_is_known_at_the_end_of_their_shot() -> None:
