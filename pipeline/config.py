@@ -12,6 +12,7 @@ The same on the command line is `depth.neighbors=4`; `depth.model=none` leaves a
 
 from __future__ import annotations
 
+import inspect
 import os
 import re
 from collections.abc import Iterable, Mapping
@@ -265,15 +266,32 @@ def _merge(base: Tree, top: Tree) -> Tree:
         if not (isinstance(below, dict) and isinstance(value, dict)):
             merged[key] = value
         elif "model" in value and below.get("model") not in (value["model"], "auto"):
-            # Options of another model do not apply to this one.
-            merged[key] = value
+            merged[key] = {**_shared_options(key, below, value["model"]), **value}
         else:
             merged[key] = _merge(below, value)
     return merged
 
 
+def _shared_options(step: str, section: Tree, model: Any) -> Tree:
+    """Return the options of a section that hold for another model too.
+
+    These are the ones that both inherit from the same class: their meaning and default are equal.
+    """
+    names = [name for name in section if name != "model"]
+    pair = str(section.get("model")), str(model)
+    if not names or step not in ORDER or not all(one in list(models(step)) for one in pair):
+        return {}
+    old, new = (options_of(step, one) for one in pair)
+    shared = (name for name in names if _declaring(old, name) is _declaring(new, name) is not None)
+    return {name: section[name] for name in shared}
+
+
+def _declaring(options: type[Options], name: str) -> type | None:
+    return next((base for base in options.__mro__ if name in inspect.get_annotations(base)), None)
+
+
 def _models_first(words: Iterable[str]) -> list[str]:
-    """Move the first choice of each model to the front: it would discard the options before it."""
+    """Move the first choice of each model to the front: it would discard options before it."""
     first: dict[str, str] = {}
     others: list[str] = []
     for word in words:

@@ -49,6 +49,14 @@ def test_options_of_another_model_do_not_leak() -> None:
     assert config.as_tree()["sample"]["fps"] == 2.5
 
 
+def test_options_that_two_models_share_stay() -> None:
+    changes = "pose.model=learned_odometry", "action.model=recognized", "splat.model=cuda"
+    tree = load(preset="live", overrides=changes, uri="rtsp://camera").as_tree()
+    assert (tree["pose"]["growth"], tree["pose"]["refine"]) == (1, True)
+    assert tree["action"]["longest_s"] == 300
+    assert tree["splat"]["steps"] == 7000, "an option with another default is another option"
+
+
 def test_an_option_may_come_before_its_model() -> None:
     assert resolve("sample.fps=2.5", "sample.model=fps").as_tree()["sample"]["fps"] == 2.5
     with pytest.raises(UsageError, match="neighbors"):
