@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array, Frames, Motion
-from stages._geometry.vector_fields import resized
+from stages._geometry.vector_fields import masked, resized
 from stages.segment._change import WINDOW, ComparedImage
 from stages.segment._evidence import SURE, changed_since, evidence_of_motion
 from stages.segment._patches import followed, grown, matters, numbered, patches
@@ -19,6 +19,8 @@ MOVING = "moving"
 """Label of the patches: motion alone does not identify an object."""
 FLOW_SIDE = 640
 """Default longer side, in px, at which flow is computed."""
+SPARSE_REACH = 0.03
+"""Distance up to which a vector of a sparse flow holds, as a share of the longer side."""
 SLIVER = 1 / 3
 """Minimum share of a frame's patches that its own pair must show to be used alone."""
 LONGEST_NS = 500_000_000
@@ -59,8 +61,10 @@ def moving_patches(
     nothing = np.zeros((count, size[1], size[0]), np.float32)
     found, alone = nothing, nothing > 0
     if count > 1:
-        flow = np.stack([resized(f, size, cv2.INTER_NEAREST) for f in motion.flow])
-        trust = [cv2.resize(c, size, interpolation=cv2.INTER_NEAREST) for c in motion.confidence]
+        reduced = [
+            _reduced(*pair, size) for pair in zip(motion.flow, motion.confidence, strict=True)
+        ]
+        flow, trust = np.stack([one for one, _ in reduced]), [one for _, one in reduced]
         hidden = ignored = None
         if fixed is not None:
             covered = cv2.resize(fixed.astype(np.uint8), size, interpolation=cv2.INTER_NEAREST) > 0
@@ -108,6 +112,19 @@ def moving_patches(
             alone = _alone(np.stack([patches(pair.motion) for pair in pairs]), certain, found > 0)
     scale = np.array([width, height, width, height]) / np.tile(size, 2)
     return [_counted(found[t], scale, alone[t] if now else None) for t in range(count)]
+
+
+def _reduced(flow: Array, confidence: Array, size: tuple[int, int]) -> tuple[Array, Array]:
+    """Return flow and confidence at a size; a vector of sparse flow covers its surroundings."""
+    if np.isnan(flow[::8, ::8, 0]).mean() > 0.5 and (known := np.isfinite(flow[..., 0])).any():
+        away, label = cv2.distanceTransformWithLabels(
+            (~known).astype(np.uint8), cv2.DIST_L2, 3, labelType=cv2.DIST_LABEL_PIXEL
+        )
+        near = away <= SPARSE_REACH * max(known.shape)
+        flow = masked(flow[known][label - 1], near, np.nan)
+        confidence = confidence[known][label - 1] * near
+    nearest = cv2.INTER_NEAREST
+    return resized(flow, size, nearest), cv2.resize(confidence, size, interpolation=nearest)
 
 
 def _alone(flow: Array, certain: Array, found: Array) -> Array:

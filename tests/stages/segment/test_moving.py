@@ -278,3 +278,15 @@ def test_flow_that_is_not_known_is_no_motion() -> None:
         clip=motion.clip, flow=np.full_like(flow, np.nan), confidence=np.zeros_like(flow[..., 0])
     )
     assert not opened("segment", "moving").process(frames=frames, motion=nothing).moving.any()
+
+
+@pytest.mark.parametrize("moving_s", [None, (0.0, 1.2)])
+def test_sparse_flow_tells_objects_from_the_motion_of_the_camera(
+    moving_s: tuple[float, float] | None,
+) -> None:
+    truth = film([Segment("pan-left", 1.2)], 1, width=640, height=360, fps=10, moving_s=moving_s)
+    frames = clip_of(truth.images, truth.pts_ns)
+    motion = opened("flow", "lucas_kanade", working_side=320).process(frames)
+    masks = opened("segment", "moving").process(frames, motion)
+    assert masks.moving.any() == (moving_s is not None)
+    assert masks.moving.mean() < 0.2
