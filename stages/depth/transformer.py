@@ -39,7 +39,7 @@ from stages.depth._matching.photometric_depth import (
     PhotometricOptions,
 )
 from stages.depth._prediction.fill import filled
-from stages.depth._prediction.networks import network_of
+from stages.depth._prediction.networks import Network, network_of
 from stages.depth._prediction.prompt import prompt_of
 
 __all__ = ["Config", "Model"]
@@ -152,7 +152,28 @@ class Model(LearnedStage[Config]):
         super().fetch()
         weights = self.weights[0]
         check_task("AutoModelForDepthEstimation", weights, TASK)
-        network_of(configuration(weights), self.config.checkpoint)
+        self._family_and_kind()
+
+    def _family_and_kind(self) -> tuple[Network, Kind]:
+        """Return the family of the network, and how its predictions are aligned.
+
+        Raises:
+            UsageError: An option does not fit it.
+        """
+        config, settings = self.config, configuration(self.weights[0])
+        family = network_of(settings, config.checkpoint)
+        if config.mirror and not family.mirrors:
+            raise UsageError(
+                f"depth.mirror=on is only for zoedepth, and {config.checkpoint} is a "
+                f"{settings['model_type']}; leave it off"
+            )
+        predicts = family.predicts(settings) if config.predicts == "auto" else config.predicts
+        if config.shift and predicts == "inverse":
+            raise UsageError(
+                "depth.shift=on is for networks that predict depth; the shift of inverse depth is "
+                "always fitted: leave it off"
+            )
+        return family, "inverse" if predicts == "inverse" else "affine" if config.shift else "scale"
 
     def open(self, context: Context) -> None:
         """Load the network.
@@ -164,22 +185,7 @@ class Model(LearnedStage[Config]):
         cv2.setNumThreads(context.threads)
         config, weights = self.config, self.weights[0]
         network = load("AutoModelForDepthEstimation", weights, config, step="depth", task=TASK)
-        settings = configuration(weights)
-        self._family = network_of(settings, config.checkpoint)
-        if config.mirror and not self._family.mirrors:
-            raise UsageError(
-                f"depth.mirror=on is only for zoedepth, and {config.checkpoint} is a "
-                f"{settings['model_type']}; leave it off"
-            )
-        predicts = self._family.predicts(settings) if config.predicts == "auto" else config.predicts
-        if config.shift and predicts == "inverse":
-            raise UsageError(
-                "depth.shift=on is for networks that predict depth; the shift of inverse depth is "
-                "always fitted: leave it off"
-            )
-        self._kind: Kind = (
-            "inverse" if predicts == "inverse" else "affine" if config.shift else "scale"
-        )
+        self._family, self._kind = self._family_and_kind()
         from stages.depth._prediction.predict import Predictor
 
         self._predictor = Predictor(
@@ -222,7 +228,13 @@ class Model(LearnedStage[Config]):
             geometry = self._geometry(views) if self.config.fuse == "multiview" else None
             anchors = _measured(views, geometry)
             depth = self._predicted(views, anchors, geometry)
-            self._fuse(views, depth, geometry, self._aligned(depth, anchors), range(count))
+            try:
+                made = self._aligned(depth, anchors)
+            except PartNotMade:
+                if geometry is None:
+                    raise
+                made = None
+            self._fuse(views, depth, geometry, made, range(count))
         if self._quality:
             self._report(list(self._quality.values()))
         return DepthMaps(depth=depth)

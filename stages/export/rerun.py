@@ -50,6 +50,10 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
+    def fetch(self) -> None:
+        """Check that Rerun's SDK is installed."""
+        require("rerun", extra="rerun")
+
     def open(self, context: Context) -> None:
         """Load Rerun's SDK."""
         super().open(context)
@@ -67,6 +71,9 @@ class Model(Stage[Config]):
         tracks: Tracks | None = None,
     ) -> None:
         """Remember what is new."""
+        if views is not None:
+            # What belongs to an earlier state is in another world.
+            self._latest = {}
         found = (views, depth, points, splats)
         self._latest |= {type(message): message for message in found if message is not None}
         self._events += [message for message in (actions, tracks) if message is not None]

@@ -44,10 +44,14 @@ class Model(Stage[Config]):
     """Majority votes over all views."""
 
     def process(self, points: Points, views: Views, depth: DepthMaps) -> Objects | None:
-        """Return the objects of a place; None if nothing static is labeled."""
-        if views.classes is None or not len(points.xyz):
+        """Return the objects of a place; None if nothing static is labeled in the stream."""
+        if (views.classes is None and not views.class_names) or not len(points.xyz):
             return None
-        label, share, named = self._labels(points, views, views.classes, depth)
+        # An empty result replaces the objects of keyframes that were dropped since.
+        classes = (
+            np.zeros(views.images.shape[:3], np.uint8) if views.classes is None else views.classes
+        )
+        label, share, named = self._labels(points, views, classes, depth)
         groups: list[Array] = []
         for number in np.unique(label[label > 0]).tolist():
             rows = np.flatnonzero(label == number)

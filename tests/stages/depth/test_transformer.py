@@ -145,6 +145,8 @@ def test_what_a_network_predicts_may_be_said(checkpoints: Path) -> None:
         opened(checkpoints / "dpt", shift=True)
     with pytest.raises(UsageError, match=r"depth.mirror=on is only for zoedepth, and .* is a dpt"):
         opened(checkpoints / "dpt", mirror=True)
+    with pytest.raises(UsageError, match="only for zoedepth"):
+        Model(Config(checkpoint=str(checkpoints / "dpt"), mirror=True)).fetch()
 
 
 def test_any_number_of_threads_says_the_same(checkpoints: Path, views: Views) -> None:
@@ -355,6 +357,16 @@ def test_without_sparse_points_geometry_gives_the_scale(
     with_network(alone_it, disturbed(truck, views), monkeypatch)
     with pytest.raises(PartNotMade, match="takes its scale from at least 8 sparse points"):
         alone_it.process(views)
+
+
+def test_the_measured_depth_stays_if_the_network_fits_nowhere(
+    checkpoints: Path, truck: Truth, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    views, heard = posed_views(truck, range(0, 24, 3)), list[Any]()
+    stage = opened(checkpoints / "depth_anything", heard, threads=2)
+    with_network(stage, np.full(views.images.shape[:3], np.nan, np.float32), monkeypatch)
+    assert np.isfinite(stage.process(views).depth).mean() > 0.5
+    assert any("is not used in 8 of 8 views" in e.text for e in heard if isinstance(e, Warn))
 
 
 def test_a_prompted_network_sees_the_measured_depth(

@@ -106,6 +106,15 @@ def test_no_tracks_are_no_empty_file(tmp_path: Path) -> None:
     assert not (tmp_path / "tracks.cvat.xml").exists()
 
 
+def test_rerun_records_no_surface_of_an_earlier_state(tmp_path: Path) -> None:
+    pytest.importorskip("rerun", reason="Rerun is an extra: pip install 'reel3d[rerun]'")
+    views = results.views()
+    results.export("rerun", tmp_path, [(views, results.points(), results.depth_maps()), (views,)])
+    found = {entity for entity, _ in recorded(tmp_path / "recording.rrd")}
+    assert "/world/camera" in found
+    assert not found & {"/world/points", "/world/camera/depth"}
+
+
 def test_rerun_records_everything_on_one_time_line(tmp_path: Path) -> None:
     pytest.importorskip("rerun", reason="Rerun is an extra: pip install 'reel3d[rerun]'")
     views, points, depth = results.views(), results.points(), results.depth_maps()

@@ -100,12 +100,13 @@ def test_a_minority_of_wrong_labels_changes_nothing(
 
 
 def test_without_names_there_are_no_objects(views: Views, depth: DepthMaps, points: Points) -> None:
-    assert located(points, dataclasses.replace(views, classes=None), depth) is None
-    nothing = dataclasses.replace(views, classes=np.zeros_like(views.classes))
-    found = located(points, nothing, depth)
-    assert found is not None
-    assert found.label == ()
-    assert (found.point_object == -1).all()
+    assert located(points, dataclasses.replace(views, classes=None, class_names=()), depth) is None
+    # Without a result, the file of an earlier state or place would stay.
+    for classes in (np.zeros_like(views.classes), None):
+        found = located(points, dataclasses.replace(views, classes=classes), depth)
+        assert found is not None
+        assert found.label == ()
+        assert (found.point_object == -1).all()
 
 
 def test_objects_reach_the_files(
