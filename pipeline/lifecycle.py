@@ -21,7 +21,7 @@ from pipeline.chain import NAMES, Chain, wire
 from pipeline.config import RunConfig
 from pipeline.contract import Loss, Probe, RunSummary, Source
 from pipeline.contract.places import PLACES
-from pipeline.errors import OutputError, Reel3dError, SourceError
+from pipeline.errors import OutputError, Reel3dError, SourceError, UsageError
 from pipeline.local import LocalRunner
 from pipeline.sources import cache as fetch
 from pipeline.storage import PlannedStage, RunFolder, fingerprint
@@ -232,6 +232,8 @@ def run(
         UsageError: The configuration or the output folder is invalid, or the disk is full.
         SourceError: The source cannot be used; a folder created for it is removed again.
     """
+    if config.live:
+        _check_devices(config)
     prepared = prepare(source, config, out, resume=resume)
     try:
         if prepared.done is not None:
@@ -410,3 +412,16 @@ def _versions() -> dict[str, str]:
         except importlib.metadata.PackageNotFoundError:
             continue
     return versions
+
+
+def _check_devices(config: RunConfig) -> None:
+    """Refuse stages that need a GPU if there is none: a camera cannot be read again."""
+    for link in wire(config.choices).body:
+        if link.stage(link.choice.options).device == "cuda":
+            import torch
+
+            if not torch.cuda.is_available():
+                raise UsageError(
+                    f"{link.name} is set to run on a GPU, and there is no CUDA device; choose "
+                    f"another {link.step}.model or device"
+                )

@@ -454,8 +454,12 @@ class _StageRunner:
         if not self._growing:
             self._deaths = 0
         process = self._process_places if several else self._process
+        began = time.monotonic()
         self._attempt(item, clip, lambda: process(arguments))
         link = self._planned.link
+        if Frames in item and link.part == 0:
+            lasts_s = float(item[Frames].pts_ns[-1] - item[Frames].pts_ns[0]) / 1e9
+            self._runner.warnings.timed(link.name, time.monotonic() - began, lasts_s)
         finishes = link.stage.finish is not Stage.finish
         if not (Frames in link.ports.reads or self._growing or finishes):
             # The stage has processed its whole stream, so it has ended, whatever follows.

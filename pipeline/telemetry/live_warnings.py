@@ -14,6 +14,9 @@ __all__ = ["LiveWarnings"]
 
 REPEAT_S = 60.0
 """Shortest time between two lines of a stage that differ only in their numbers, s."""
+BACKLOG_S, STALL_S = 5.0, 2.0
+"""Time by which a stage must fall behind the camera to count as too slow, and how much a single
+clip can add to it, s: the first one loads libraries and kernels."""
 NUMBER = re.compile(r"[\d.]+")
 
 
@@ -31,6 +34,7 @@ class LiveWarnings:
     ) -> None:
         self._listener, self._live, self._clock = listener, live, clock
         self._due: dict[tuple[str, str], float] = {}
+        self._backlog_s: dict[str, float] = {}
 
     def take(self, stage: str, event: Event) -> None:
         """Report an event of a stage if it is a warning or a loss."""
@@ -46,6 +50,18 @@ class LiveWarnings:
     def not_yet(self, stage: str, loss: Loss) -> None:
         """Report once why a stage made nothing of a state of the place: no other may follow."""
         self._report(stage, f"no {loss.what} yet: {loss.why}", NUMBER.sub("", loss.why), math.inf)
+
+    def timed(self, stage: str, took_s: float, lasts_s: float) -> None:
+        """Note how long a stage took for a clip; report once if it keeps falling behind."""
+        backlog_s = max(0.0, self._backlog_s.get(stage, 0.0) + min(took_s - lasts_s, STALL_S))
+        self._backlog_s[stage] = backlog_s
+        if backlog_s > BACKLOG_S:
+            text = (
+                f"it is slower than the camera ({took_s:.1f} s for a clip of {lasts_s:.1f} s), so "
+                "events come late and frames are dropped; choose a faster model, or fewer frames "
+                "(sample.max_fps)"
+            )
+            self._report(stage, text, "slow", math.inf)
 
     def end(self) -> None:
         """Note that the camera has stopped; its stages now report as they end."""

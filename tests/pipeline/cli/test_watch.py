@@ -485,6 +485,16 @@ def test_a_film_played_as_a_camera_posts_its_events(film: Path, tmp_path: Path) 
     assert (decode["model"], decode["metrics"]["dropped_frames"]) == ("camera", 0)
 
 
+def test_a_missing_gpu_is_refused_before_the_recording(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("torch.cuda.is_available", lambda: False)
+    out = tmp_path / "out"
+    assert main(["watch", "rtsp://127.0.0.1:1/live", "--out", str(out), "splat.model=cuda"]) == 2
+    assert "splat/cuda is set to run on a GPU" in capsys.readouterr().err
+    assert not out.exists()
+
+
 def test_a_sampler_that_must_know_all_frames_is_refused(
     film: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -45,3 +45,14 @@ def test_a_file_reports_when_its_stages_end() -> None:
         heard.warnings.take("pose/odometry", Warn(text="bent"))
         heard.warnings.not_yet("depth/stereo", Loss(what="depth", why="swapped"))
     assert not heard.lines
+
+
+def test_a_stage_that_keeps_falling_behind_is_named_once() -> None:
+    heard = Lines()
+    for took_s in (30, *[0.3] * 20, 30, 0.3, 0.3):
+        heard.warnings.timed("flow/dis", took_s, 0.4)
+    assert not heard.lines
+    for _ in range(20):
+        heard.warnings.timed("embed/dual_encoder", 1.5, 0.4)
+    (line,) = heard.lines
+    assert line.startswith("it is slower than the camera (1.5 s for a clip of 0.4 s)")
