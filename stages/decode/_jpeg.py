@@ -7,7 +7,9 @@ damage after which it fails to resynchronize.
 
 from __future__ import annotations
 
+import math
 import re
+from collections.abc import Iterator
 
 import numpy as np
 import numpy.typing as npt
@@ -24,6 +26,11 @@ END = b"\xff\xd9"
 TRAILER = 64
 """Maximum number of bytes that cameras append after the end marker."""
 ZEROS = bytes(32)
+PADDING = 10
+"""Maximum number of stray bytes before a restart marker in a video: webcams leave up to 9."""
+RESTART = re.compile(rb"\xff[\xd0-\xd7]")
+SEQUENTIAL, WHOLE_SCAN = {0xC0, 0xC1}, b"\x00\x3f\x00"
+"""Markers of sequential images, and the only parameters that their scans can have."""
 BLOCKS = {"420": (16, 16), "422": (16, 8), "440": (8, 16), "411": (32, 8)}
 """Chroma subsampling to the width and height of the blocks coded together, px; 8x8 for others."""
 COLUMNS = 48
@@ -46,19 +53,24 @@ def motion_jpeg_damage(data: bytes) -> str:
     try:
         decode_jpeg(data, gray=True, min_height=1, min_width=1, min_factor=8)
     except ValueError as error:
-        return str(error)
+        extra = re.search(r"(\d+) extraneous bytes before marker 0xd[0-7]", str(error))
+        # Some webcams do that in every picture. Damage that looks so ends at that marker.
+        if not (extra and int(extra[1]) <= PADDING and _has_all_restarts(data)):
+            return str(error)
     return ""
 
 
 def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray[np.uint8]:
     """Decode a complete JPEG to uint8 [H, W, 3], or [H, W] if `gray`.
 
-    The end marker may be missing or preceded by padding, as some cameras write it. `scale` holds
-    simplejpeg's options for decoding at a smaller size.
+    The end marker may be missing or preceded by padding, and the scan of a sequential image may
+    have any parameters, as some cameras write it. `scale` holds simplejpeg's options for decoding
+    at a smaller size.
 
     Raises:
         ValueError: The data is truncated or damaged; the message says which.
     """
+    data = _tidied(data)
     ended, space = data + END, "GRAY" if gray else "RGB"
     if ZEROS in data and _is_overwritten(ended):
         raise ValueError("it is damaged (a stretch of it is overwritten with zeros)")
@@ -78,21 +90,58 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
     return image[..., 0] if gray else image
 
 
+def _header(data: bytes) -> Iterator[tuple[int, bytes, int]]:
+    """Yield marker, content and end of each segment, up to that of the first scan."""
+    position = 2
+    while position + 4 <= len(data) and data[position] == 0xFF:
+        marker, start = data[position + 1], position + 4
+        position += 2 + int.from_bytes(data[position + 2 : start])
+        yield marker, data[start:position], position
+        if marker == 0xDA:
+            return
+
+
+def _tidied(data: bytes) -> bytes:
+    """Return a sequential JPEG without faults that change no pixel, but that libjpeg reports."""
+    ends = {marker: end for marker, _, end in _header(data)}
+    if not (ends.keys() & SEQUENTIAL and ends.get(0xDA, len(data)) < len(data)):
+        return data
+    scan = ends[0xDA]
+    if data[scan - 3 : scan] != WHOLE_SCAN:
+        data = data[: scan - 3] + WHOLE_SCAN + data[scan:]
+    body = data.removesuffix(END)
+    if body.endswith(ZEROS) and data.find(END, scan, len(body)) < 0:
+        # If they replace data instead, that is missing now.
+        return body.rstrip(b"\0") + bytes(4) + END
+    return data
+
+
+def _has_all_restarts(data: bytes) -> bool:
+    """Return whether the restart markers of a JPEG are complete and in order, up to its end."""
+    header = {marker: (segment, end) for marker, segment, end in _header(data)}
+    if not header.keys() >= {0xC0, 0xDD, 0xDA} or (end := data.find(END, header[0xDA][1])) < 0:
+        return False
+    frame, interval = header[0xC0][0], int.from_bytes(header[0xDD][0])
+    height, width = int.from_bytes(frame[1:3]), int.from_bytes(frame[3:5])
+    # The first component has the most samples.
+    across, down = (8 * side for side in divmod(frame[7], 16)) if frame[5] > 1 else (8, 8)
+    count = math.ceil(math.ceil(width / across) * math.ceil(height / down) / max(interval, 1)) - 1
+    found = [marker[1] - 0xD0 for marker in RESTART.findall(data, header[0xDA][1], end)]
+    return found == [n % 8 for n in range(count)]
+
+
 def _is_overwritten(data: bytes) -> bool:
     """Return whether the compressed data has a run of zeros that no image produces.
 
     If a Huffman table has a code of one bit, as those optimized for flat images do, zeros are
     valid data (ITU T.81, annexes B and C).
     """
-    position = 2
-    while position + 4 <= len(data) and data[position] == 0xFF:
-        marker, length = data[position + 1], int.from_bytes(data[position + 2 : position + 4])
-        segment = data[position + 4 : position + 2 + length]
-        while marker == 0xC4 and len(segment) > 17:
-            if segment[1]:
+    for marker, segment, position in _header(data):
+        tables = segment if marker == 0xC4 else b""
+        while len(tables) > 17:
+            if tables[1]:
                 return False
-            segment = segment[17 + sum(segment[1:17]) :]
-        position += 2 + length
+            tables = tables[17 + sum(tables[1:17]) :]
         if marker == 0xDA:
             return 0 <= data.find(ZEROS, position) < data.find(END, position)
     return False

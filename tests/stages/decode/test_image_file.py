@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from pathlib import Path
 
 import cv2
@@ -10,7 +11,7 @@ import numpy as np
 import pytest
 from PIL import ExifTags, Image
 
-from stages.decode._jpeg import decode_jpeg
+from stages.decode._jpeg import decode_jpeg, motion_jpeg_damage
 from tests.support.heic import write_heic
 from tests.support.image_folders import folder_of, save
 from tests.support.media import Reported, number_of, numbered, read
@@ -239,3 +240,22 @@ def test_images_that_are_not_read_are_named(tmp_path: Path) -> None:
         ("image 7.CR2", ".CR2 is a camera's raw format; convert it to JPEG or PNG"),
         ("image 8.jxl", ".jxl is not read; convert it to JPEG or PNG"),
     ]
+
+
+def test_harmless_habits_of_cameras_are_no_damage() -> None:
+    image = cv2.resize(np.random.default_rng(0).integers(0, 255, (12, 20, 3), np.uint8), (160, 96))
+    data = cv2.imencode(".jpg", image, [cv2.IMWRITE_JPEG_RST_INTERVAL, 5])[1].tobytes()
+    scan = data.index(b"\xff\xda") + 14
+    for odd in (
+        data[: scan - 3] + bytes(3) + data[scan:],
+        data[:-2] + bytes(64) + data[-2:],
+        data[:-2] + bytes(500),
+    ):
+        assert np.array_equal(decode_jpeg(odd), decode_jpeg(data))
+    assert motion_jpeg_damage(data[:-60] + bytes(58) + data[-2:])
+
+    padded = data[:scan] + re.sub(rb"(?=\xff[\xd0-\xd7])", b"\1" * 8, data[scan:])
+    assert not motion_jpeg_damage(padded)
+    lost = padded.index(b"\xff\xd4", scan)
+    assert motion_jpeg_damage(padded[: lost - 20] + padded[lost + 20 :])
+    assert motion_jpeg_damage(padded[:-100])
