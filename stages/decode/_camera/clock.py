@@ -12,6 +12,9 @@ AHEAD_NS = 2_000_000_000
 """Lead over the locally elapsed time above which it does so too, however it came about, ns."""
 BURST_NS = 10_000_000_000
 """The same for the first frames of a stream, which may be old and arrive together."""
+SETTLE_NS = 3_000_000_000
+"""Time for which a later connection may only lead by `GAIN_NS`, ns. Its old frames cannot be dated
+back, so they are moved together, and those that follow have the right time."""
 LEAST_STEP_NS = 5_000_000
 """Step of the timestamps while they are as far ahead as allowed, ns."""
 GAIN_NS = 100_000_000
@@ -85,6 +88,8 @@ class CameraClock:
         self._arrived_ns = self._first_ns = 0
         self._offset_ns: int | None = None
         self._fresh = True
+        self._settled_ns = 0
+        """Arrival time up to which the present connection is new; see `SETTLE_NS`."""
         self._dated = False
         """Whether the time of timestamp 0 is final; see `backdate`."""
         self._window_ns = 0
@@ -139,18 +144,22 @@ class CameraClock:
         if last is None:
             out, self._first_ns = 0, arrived_ns
         elif fresh:
+            self._settled_ns = arrived_ns + SETTLE_NS
             lead_ns = 0 if self._dated else self.lead_ns
             out = max(last + self.step_ns, self.time_ns(arrived_ns) + lead_ns)
         elif said_ns is None or self._offset_ns is None:
             out = last + (waited if waited > MISSING_STEPS * self.step_ns else self.step_ns)
         else:
             out = said_ns + self._offset_ns
-            latest = self.time_ns(arrived_ns) + (AHEAD_NS if self._dated else BURST_NS)
-            if out > latest and not self.by_arrival:
+            settles = arrived_ns < self._settled_ns
+            ahead_ns = (GAIN_NS if settles else AHEAD_NS) if self._dated else BURST_NS
+            latest = self.time_ns(arrived_ns) + ahead_ns
+            if out > latest and not (self.by_arrival or settles):
                 self._count_gain(out - latest, arrived_ns)
             lead_ns = min(out - last - waited, out - self.time_ns(arrived_ns))
             if not last - JUMP_NS <= out <= latest or (self._dated and lead_ns > JUMP_NS):
-                out = min(last + max(self.step_ns, waited), latest)
+                least = last + min(self.step_ns // 4, LEAST_STEP_NS)
+                out = min(last + max(self.step_ns, waited), max(latest, least))
                 self._offset_ns = None
             if out <= last:
                 out = last + max(1, min(self.step_ns // 4, max(latest - last, LEAST_STEP_NS)))

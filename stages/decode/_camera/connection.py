@@ -248,9 +248,13 @@ class Connection(threading.Thread):
                 if self._abandoned:
                     return
                 if not packet.size:
+                    # FFmpeg empties the buffers that a driver has flagged as damaged.
+                    self.damaged += self._input.lends_packets and self.frames_decoded > 0
                     continue
                 at = packet.pts if packet.dts is None else packet.dts
                 self._pace.take(None if at is None else float(at * base))
+                if at is None and self._waited_s >= self._options.read_s:
+                    self._pace.waited(self._waited_s)
                 header = headers.read(packet)
                 lost = log.take_lost_packets()
                 self.lost_packets += lost
@@ -266,7 +270,7 @@ class Connection(threading.Thread):
                     self.skipped += 1
                     intact_at = self.last_packet_at
                     continue
-                if self.last_packet_at - intact_at >= self.keyframe_within_s:
+                if decoder.broken and self.last_packet_at - intact_at >= self.keyframe_within_s:
                     decoder = self._decoder(stream, decoder)
                 damage = PARTS_MISSING if packet.is_corrupt else ""
                 gap = lost or (number < suspects and self.last_packet_at < suspect_until)

@@ -30,3 +30,7 @@ class Pace:
             self._intervals.append(abs(time_s - self._last_s))
             self.interval_s = median(self._intervals)
         self._last_s = time_s
+
+    def waited(self, seconds: float) -> None:
+        """Count the wait for a picture that lost its timestamp when FFmpeg's read timed out."""
+        self.interval_s = max(self.interval_s or 0, seconds)

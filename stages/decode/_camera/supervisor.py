@@ -316,7 +316,7 @@ class ConnectionSupervisor(LiveFeed[Received]):
             self._lossy = True
             self._report(
                 f"data arrived incomplete or damaged at {self.seconds:.1f} s; frames are then "
-                "skipped up to the next keyframe; check the network of the camera"
+                "skipped up to the next keyframe; check the network or cable of the camera"
             )
 
     def _why_hung(self, connection: Connection) -> Trouble | None:
@@ -335,7 +335,10 @@ class ConnectionSupervisor(LiveFeed[Received]):
                 )
             return Trouble(
                 "it sends, but nothing that decodes to a picture",
-                "set a shorter interval between keyframes (I-frames) in the camera",
+                "its pictures are damaged: choose another format or size"
+                if connection.stream.codec in ("mjpeg", "rawvideo")
+                else "set a shorter interval between keyframes (I-frames) in the camera, turn off "
+                "its smart codec (H.264+), or wait longer with decode.connect_s",
             )
         return None
 

@@ -211,6 +211,21 @@ def test_a_slow_camera_is_not_taken_for_a_silent_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_long_time_between_pictures_does_not_restart_the_decoder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Connection, "keyframe_within_s", 0.5)
+    film = write_video(
+        *(tmp_path / "slow.mp4", map(numbered, range(20))),
+        ticks=[800 * n for n in range(20)],
+        options={"g": "20", "bf": "0"},
+    )
+    with Loopback(film) as server:
+        (got,) = segments(connect(server.url(), for_s=4.5))
+    assert [number for _, _, number in got][:5] == list(range(5))
+
+
+@pytest.mark.slow
 def test_damage_costs_pictures_up_to_the_next_keyframe_only(tmp_path: Path) -> None:
     reported = Reported()
     options = {"g": "30", "tune": "zerolatency"}

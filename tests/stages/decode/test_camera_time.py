@@ -132,6 +132,8 @@ def test_old_frames_at_the_start_of_connections_do_not_discredit_the_clock(nomin
         arrivals[181:] += random.integers(0, 30_000_000, 1019)
         times = [clock.place(n * STEP, int(arrived)) for n, arrived in enumerate(arrivals)]
         assert times[-1] - arrivals[-1] < 2.1e9
+        if turn:
+            assert max(abs(times[n] - arrivals[n]) for n in (300, -1)) < 0.15e9
     assert not clock.by_arrival
 
 
