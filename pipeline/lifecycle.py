@@ -215,6 +215,11 @@ def finalize(
             manifest["exit_code"] = 4
         listener.on_stage_end(link.name, state, report)
     prepared.folder.complete(manifest)
+    if prepared.config.live:
+        # A stage that has lost a clip keeps these for a resume, which cannot read a camera again.
+        for planned in prepared.planned_stages:
+            if planned.link.part == 0:
+                prepared.folder.clear_scratch(planned.name)
     return RunResult(prepared.folder.path, manifest["exit_code"], manifest)
 
 

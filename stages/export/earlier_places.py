@@ -134,8 +134,6 @@ class Model(Stage[Config]):
                 f"{named}: not part of a finished place; kept as it was when the camera left it, "
                 "without the final checks"
             )
-        if self._pruned:
-            self.warn(PRUNED.format(self.config.keep))
 
     def _join(self, last: Stretch, root: Path) -> None:
         """Write the whole way that ends with a finished place, if it has several stretches."""
@@ -205,7 +203,7 @@ class Model(Stage[Config]):
         remove_folder(min(order, key=order.__getitem__))
         if not self._pruned:
             self._pruned = True
-            self.warn(PRUNED.format(self.config.keep))
+            self.warn(PRUNED.format(self.config.keep), lasting=True)
 
 
 def _span(way: list[Stretch]) -> str:

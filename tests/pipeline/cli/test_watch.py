@@ -521,6 +521,17 @@ def test_events_do_not_wait_for_the_masks_of_their_clip(
 
 
 @pytest.mark.slow
+def test_a_lost_clip_leaves_no_working_files(
+    here: Callable[..., Any], film: Path, tmp_path: Path
+) -> None:
+    words = ("flow.model=scripted", "flow.fault=bug", "flow.at=0", "sample.clip_s=0.4")
+    done = here("watch", film, "--as-live", "--out", "out", *UNDERSTAND, *words, models=MISBEHAVING)
+    assert done.returncode == 4, done.stderr
+    assert (tmp_path / "out" / "events.jsonl").read_text()
+    assert not list(tmp_path.glob("out/.reel3d/scratch/*/*"))
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", ["local", "cluster"])
 def test_what_goes_wrong_is_reported_while_the_camera_runs(
     runner: str, film: Path, tmp_path: Path
