@@ -49,12 +49,14 @@ def motion_jpeg_damage(data: bytes) -> str:
 
     FFmpeg misses most damage (measured: with 50 bytes zeroed, it rejects 2 of 51 pictures, and
     libjpeg-turbo 50). Decoding at 1/8 size takes a third of FFmpeg's time.
+
+    Some webcams leave stray bytes before restart markers. From there on, only missing data is
+    noticed.
     """
     try:
         decode_jpeg(data, gray=True, min_height=1, min_width=1, min_factor=8)
     except ValueError as error:
         extra = re.search(r"(\d+) extraneous bytes before marker 0xd[0-7]", str(error))
-        # Some webcams do that in every picture. Damage that looks so ends at that marker.
         if not (extra and int(extra[1]) <= PADDING and _has_all_restarts(data)):
             return str(error)
     return ""
@@ -70,7 +72,7 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
     Raises:
         ValueError: The data is truncated or damaged; the message says which.
     """
-    data = _tidied(data)
+    data = _with_whole_scan(data)
     ended, space = data + END, "GRAY" if gray else "RGB"
     if ZEROS in data and _is_overwritten(ended):
         raise ValueError("it is damaged (a stretch of it is overwritten with zeros)")
@@ -101,19 +103,15 @@ def _header(data: bytes) -> Iterator[tuple[int, bytes, int]]:
             return
 
 
-def _tidied(data: bytes) -> bytes:
-    """Return a sequential JPEG without faults that change no pixel, but that libjpeg reports."""
+def _with_whole_scan(data: bytes) -> bytes:
+    """Return a sequential JPEG with valid scan parameters: others are ignored, but reported."""
     ends = {marker: end for marker, _, end in _header(data)}
     if not (ends.keys() & SEQUENTIAL and ends.get(0xDA, len(data)) < len(data)):
         return data
     scan = ends[0xDA]
-    if data[scan - 3 : scan] != WHOLE_SCAN:
-        data = data[: scan - 3] + WHOLE_SCAN + data[scan:]
-    body = data.removesuffix(END)
-    if body.endswith(ZEROS) and data.find(END, scan, len(body)) < 0:
-        # If they replace data instead, that is missing now.
-        return body.rstrip(b"\0") + bytes(4) + END
-    return data
+    if data[scan - 3 : scan] == WHOLE_SCAN:
+        return data
+    return data[: scan - 3] + WHOLE_SCAN + data[scan:]
 
 
 def _has_all_restarts(data: bytes) -> bool:

@@ -246,13 +246,12 @@ def test_harmless_habits_of_cameras_are_no_damage() -> None:
     image = cv2.resize(np.random.default_rng(0).integers(0, 255, (12, 20, 3), np.uint8), (160, 96))
     data = cv2.imencode(".jpg", image, [cv2.IMWRITE_JPEG_RST_INTERVAL, 5])[1].tobytes()
     scan = data.index(b"\xff\xda") + 14
-    for odd in (
-        data[: scan - 3] + bytes(3) + data[scan:],
-        data[:-2] + bytes(64) + data[-2:],
-        data[:-2] + bytes(500),
-    ):
-        assert np.array_equal(decode_jpeg(odd), decode_jpeg(data))
-    assert motion_jpeg_damage(data[:-60] + bytes(58) + data[-2:])
+    assert np.array_equal(decode_jpeg(data[: scan - 3] + bytes(3) + data[scan:]), decode_jpeg(data))
+    # Its data ends with zeros.
+    white = np.full((480, 640, 3), 255, np.uint8)
+    assert decode_jpeg(
+        cv2.imencode(".jpg", white, [cv2.IMWRITE_JPEG_OPTIMIZE, 1])[1].tobytes()
+    ).all()
 
     padded = data[:scan] + re.sub(rb"(?=\xff[\xd0-\xd7])", b"\1" * 8, data[scan:])
     assert not motion_jpeg_damage(padded)
