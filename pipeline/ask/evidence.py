@@ -13,7 +13,7 @@ from pipeline.contract import Objects
 from pipeline.errors import UsageError
 from pipeline.search import Moment, Question, search
 from pipeline.search.pictures import picture_at, picture_times
-from pipeline.search.place import Place
+from pipeline.search.place import Place, places_of
 
 __all__ = ["RunEvidence", "evidence"]
 
@@ -74,10 +74,9 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
         what = ", ".join(moment.events) or "matches"
         lines.append(f"[{moment.start_s:.1f}-{moment.end_s:.1f} s] {what}{where}")
         spans.append((moment.start_s, moment.end_s))
-    for place in (*run.places, *run.earlier_places):
+    for place in places_of(run):
         lines += _way(place)
-        if "objects" in place.parts:
-            objects = place.objects
+        if (objects := place.objects) is not None:
             seen_s = [objects.seen_s(row) for row in range(len(objects.label))]
             lines += _listed(objects, seen_s)
             spans += [span for spans_of_one in seen_s for span in spans_of_one]
@@ -104,16 +103,16 @@ def _duration_s(run: Run) -> float:
     return max(times)
 
 
-def _way(place: Run) -> list[str]:
+def _way(place: Place) -> list[str]:
     """Describe the path of the camera; nothing if it is not known."""
-    cameras = Place(place).cameras
+    cameras = place.cameras
     if cameras is None or cameras.pts_ns is None or len(cameras) < 2:
         return []
     way = cameras.T_world_camera[:, :3, 3]
     length = float(np.linalg.norm(np.diff(way, axis=0), axis=1).sum())
     start, end = (", ".join(f"{value:.1f}" for value in way[k]) for k in (0, -1))
     return [
-        f"Place {place.place}: the camera moved {length:.1f} units from ({start}) to ({end}) "
+        f"Place {place.run.place}: the camera moved {length:.1f} units from ({start}) to ({end}) "
         f"between {cameras.pts_ns[0] / 1e9:.1f} and {cameras.pts_ns[-1] / 1e9:.1f} s "
         "(x right, y down, z ahead)."
     ]

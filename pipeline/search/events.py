@@ -11,6 +11,7 @@ import numpy as np
 import yaml
 
 from pipeline.api import Run
+from pipeline.search.place import places_of
 
 __all__ = ["Happening", "happenings", "matching"]
 
@@ -109,10 +110,9 @@ def _longest_track_s(run: Run) -> float:
 def _at_rest(run: Run) -> list[Happening]:
     """Return the objects of all places."""
     found: list[Happening] = []
-    for place in (*run.places, *run.earlier_places):
-        if "objects" not in place.parts:
+    for place in places_of(run):
+        if (objects := place.objects) is None:
             continue
-        objects = place.objects
         for row, label in enumerate(objects.label):
             x, y, z = objects.T_world_box[row, :3, 3].tolist()
             words = frozenset(label.lower().replace("-", " ").split())
@@ -120,7 +120,7 @@ def _at_rest(run: Run) -> list[Happening]:
                 Happening(
                     *(start_s, end_s, label, words),
                     score=float(objects.score[row]),
-                    place=place.place,
+                    place=place.run.place,
                     position=(x, y, z),
                     radius=float(np.linalg.norm(objects.size[row])) / 2,
                 )

@@ -9,7 +9,7 @@ import numpy as np
 import numpy.typing as npt
 
 from pipeline.api import CameraArrays, Run
-from pipeline.contract import Points
+from pipeline.contract import Objects, Points
 from pipeline.contract.read_back import read_back
 from pipeline.errors import Reel3dError
 from pipeline.search.things import Sighting
@@ -45,6 +45,17 @@ class Place:
         except Reel3dError:
             return None
         return cameras if len(cameras) and cameras.pts_ns is not None else None
+
+    @property
+    def objects(self) -> Objects | None:
+        """The objects at rest; None if there are none."""
+        try:
+            return self.run.objects
+        except Reel3dError:
+            # A running camera may have returned to the place since, which removes its folder.
+            if "objects" in self.run.parts:
+                raise
+            return None
 
     @cached_property
     def _xyz(self) -> npt.NDArray[np.float32]:
