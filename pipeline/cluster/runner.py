@@ -189,12 +189,13 @@ def _long(scheduler: Scheduler, now: float) -> list[Worker]:
         worker
         for pool in scheduler.pools
         for worker in pool.workers
-        if worker.tasks and now - worker.since > 1.0
+        if (worker.tasks and now - worker.since > 1.0)
+        or (pool.is_camera and worker.state == "starting")
     ]
 
 
 def _forward_progress(reports: list[tuple[Worker, str, Event]], streams: list[StreamRun]) -> None:
     by_number = {stream.dataflow.info.number: stream for stream in streams}
     for worker, stage, event in reports:
-        if worker.tasks:
-            by_number[worker.tasks[0].stream.number].on_reported(stage, event)
+        if stream := worker.tasks[0].stream if worker.tasks else worker.pool.stream:
+            by_number[stream.number].on_reported(stage, event)

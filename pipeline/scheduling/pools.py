@@ -138,6 +138,11 @@ class WorkerPool:
         return self.kind == "source" and self.stream is not None and self.stream.live
 
     @property
+    def waits_s(self) -> float:
+        """Time for which its worker may wait for a camera before it is up."""
+        return self.specs[0].options.get("wait_s", 0.0) if self.is_camera else 0.0
+
+    @property
     def ready(self) -> bool:
         """Whether one of its workers has started."""
         return any(worker.state == "ready" for worker in self.workers)

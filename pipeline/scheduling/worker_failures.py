@@ -228,12 +228,13 @@ class WorkerFailures:
     def _watch_start(self, worker: Worker, waited_s: float) -> None:
         """Report a worker that takes long to start, and end one that takes too long."""
         pool = worker.pool
-        if waited_s > STARTING_S and pool.ready:
+        limit_s = STARTING_S + pool.waits_s
+        if waited_s > limit_s and pool.ready:
             # The cluster has no room for an additional worker; the stage itself works.
             self._workers.kill(worker)
-        elif waited_s > STARTING_S:
+        elif waited_s > limit_s:
             self._workers.backend.kill(worker)
-            self.died(WorkerLost(worker=worker, reason=f"it was not up after {STARTING_S:g} s"))
+            self.died(WorkerLost(worker=worker, reason=f"it was not up after {limit_s:g} s"))
         elif waited_s > SLOW_START_S and pool.gpu_claim and not (pool.ready or pool.waits_for_gpu):
             pool.waits_for_gpu = True
             log.warning(

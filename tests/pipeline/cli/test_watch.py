@@ -584,3 +584,18 @@ def test_a_cluster_reports_a_lost_camera_although_no_clip_follows(
         process.send_signal(signal.SIGINT)
         assert process.wait(150) == 0
         reader.join()
+
+
+@pytest.mark.slow
+def test_a_cluster_says_that_it_waits_for_a_camera(film: Path, tmp_path: Path) -> None:
+    words, lines = ["--runner=cluster", "--for=2", "decode.wait_s=200", *UNDERSTAND], list[str]()
+    with Loopback(film, loop=True) as server:
+        server.kill()
+        with command(tmp_path, "watch", server.url(), "--out=out", *words) as process:
+            reader = threading.Thread(target=lines.extend, args=(process.stderr,), daemon=True)
+            reader.start()
+            until(lambda: "waiting up to 200 s" in "".join(lines), process, 90)
+            server.start()
+            assert process.wait(150) == 0
+            reader.join()
+    assert "".join(lines).count("waiting up to") == 1
