@@ -22,7 +22,10 @@ FOCAL_PRIOR = (0.0, 0.5)
 """Mean and deviation of log(f / longer side): phones are near 0.8, COLMAP's guess is 1.2."""
 DISTORTION_DEVIATION = 0.03
 """Deviation of the radial coefficient, where the image corner has radius 1 (half diagonal)."""
-STEPS = 12
+STEPS, MOST_STEPS = 12, 40
+"""Number of steps that most fits need, and those of a wide turn with a long lens."""
+SETTLED_PX = 0.05
+"""Motion of the points in a step below which the fit has converged."""
 DIFFERENCE = 1e-6
 """Step of the numeric derivatives."""
 
@@ -89,7 +92,7 @@ def fit_rotation_zoom(
     # Start with the median residual as scale and tighten it, which downweights outliers.
     scale = max(noise_px, float(np.median(np.linalg.norm(moved(x[None]) - b, axis=1))))
     offsets = DIFFERENCE * np.eye(7, 6, -1)
-    for _ in range(STEPS):
+    for count in range(1, MOST_STEPS + 1):
         predicted = moved(x + offsets)
         error = b - predicted[0]
         weight = 1 / (1 + np.sum(error**2, axis=0) / (2 * scale) ** 2)
@@ -97,8 +100,11 @@ def fit_rotation_zoom(
         weighted = jacobian * (weight / noise_px**2)
         normal = np.einsum("jin,kin->jk", weighted, jacobian) + np.diag(prior_weight + 1e-6)
         gradient = np.einsum("jin,in->j", weighted, error) + prior_weight * (target - x)
-        x = x + np.clip(np.linalg.solve(normal, gradient), -0.3, 0.3)
+        step = np.clip(np.linalg.solve(normal, gradient), -0.3, 0.3)
+        x = x + step
         scale = max(noise_px, 0.7 * scale)
+        if count >= STEPS and np.abs(np.tensordot(step, jacobian, 1)).max() < SETTLED_PX:
+            break
     residual = np.linalg.norm(b - moved(x[None])[0], axis=0)
     return RotationZoom(
         R=cv2.Rodrigues(x[:3])[0],

@@ -31,12 +31,14 @@ distance of its matches from their epipolar lines: 3.4 deviations, 0.4 % of pure
 LEAST = 0.001
 """Smallest significant residual as a share of the longer side, and at least half a pixel
 (rolling shutter, lens distortion)."""
+FIXED = 0.02
+"""Share of the median motion below which a match is on a clock or logo that is not masked yet."""
 ENOUGH = 0.3
 """Minimum share of matches unexplained by rotation and zoom, at the 80th percentile of the pairs.
 
-Measured: rendered pans, tilts, rolls, zooms and hand shake of 12 mm 0.02 to 0.14, a real zoom from
-afar 0.22; pure dollies (which a zoom explains best) 0.47 to 0.98, a real slow hand-held pan with
-drift 0.53, every other real clip that reconstructs 0.90 to 1.00."""
+Measured: rendered pans, tilts and zooms with hand shake 0.01 to 0.13, soft images of a camera that
+pans and zooms 0.14 to 0.21; pure dollies (which a zoom explains best) 0.46 to 0.92, a real slow
+hand-held pan with drift 0.45, every other real clip that reconstructs 0.93 to 0.98."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -74,10 +76,11 @@ def parallax_evidence(
     for pair in pairs[:: max(1, len(pairs) // PAIRS)]:
         spread = np.linspace(0, len(pair.inliers) - 1, min(MATCHES, len(pair.inliers)))
         p, q = _points(pair.i, pair.j, features, pair.inliers[spread.astype(np.int64)])
-        residual = fit_rotation_zoom(p, q, size, focal_px=focal_px).residual_px
         moved = np.linalg.norm(p - q, axis=1)
-        tolerance = max(least_px, NOISE * _epipolar_noise_px(p, q))
-        rows.append((np.mean(residual > tolerance), np.median(residual), np.median(moved)))
+        scene = moved >= FIXED * np.median(moved)
+        p, q = p[scene], q[scene]
+        residual = fit_rotation_zoom(p, q, size, focal_px=focal_px).residual_px
+        rows.append((_unexplained(p, q, residual, least_px), np.median(residual), np.median(moved)))
     unexplained, residual, moved = np.percentile(np.array(rows), 80, axis=0)
     return ParallaxEvidence(
         unexplained=float(unexplained),
@@ -97,7 +100,15 @@ def _points(i: int, j: int, features: list[Features], matches: Array) -> tuple[A
     return features[i].xy[matches[:, 0]], features[j].xy[matches[:, 1]]
 
 
-def _epipolar_noise_px(p: Array, q: Array) -> float:
-    """Return the median distance of verified matches from the best epipolar geometry (Sampson)."""
+def _unexplained(p: Array, q: Array, residual_px: Array, least_px: float) -> float:
+    """Return the share of verified matches whose residual is more than noise.
+
+    Parallax lies along the epipolar lines, so the distances across them show the noise. That of
+    soft images has a long tail, whose share is left out.
+    """
     F, _ = cv2.findFundamentalMat(p, q, cv2.FM_8POINT)
-    return 0.0 if F is None else float(np.median(sampson(F, p, q)))
+    across = np.zeros(len(p)) if F is None else sampson(F, p, q)
+    tolerance = max(least_px, NOISE * float(np.median(across)))
+    # A residual holds the noise of two images in two directions.
+    tail = float(np.mean(2 * across > tolerance))
+    return max(0.0, float(np.mean(residual_px > tolerance)) - tail) / (1 - tail)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+import cv2
 import numpy as np
 import pytest
 
@@ -145,6 +146,21 @@ def test_pairs_with_a_few_matches_left_are_no_evidence():
     features = [SimpleNamespace(xy=random.uniform(0, 99, (9, 2))) for _ in range(2)]
     pairs = [Pair(i=0, j=1, inliers=np.tile(np.arange(n), (2, 1)).T) for n in range(1, 10)]
     assert parallax_evidence(pairs, features, (100, 100), None).pairs == 0
+
+
+@pytest.mark.parametrize(("turn_deg", "noisy_share"), [(4, 0.4), (22, 0.0)])
+def test_a_camera_that_pans_with_a_long_lens_and_a_clock_is_no_parallax(turn_deg, noisy_share):
+    """Features of soft images are found at all scales, and the coarse ones are inexact."""
+    random, K = np.random.default_rng(0), np.array([[1100, 0, 320], [0, 1100, 180], [0, 0, 1.0]])
+    H = K @ cv2.Rodrigues(np.radians([0.3 * turn_deg, turn_deg, 0]))[0] @ np.linalg.inv(K)
+    p = random.uniform((0, 0), (640, 360), (2000, 2))
+    q = cv2.perspectiveTransform(p[None], H)[0]
+    p, q = (one[((q > 0) & (q < (640, 360))).all(axis=1)][:200] for one in (p, q))
+    q += random.normal(size=q.shape) * np.where(random.random((len(q), 1)) < noisy_share, 2.5, 0.15)
+    p[:7] = q[:7] = random.uniform((10, 10), (300, 30), (7, 2))
+    pair = Pair(i=0, j=1, inliers=np.tile(np.arange(len(p)), (2, 1)).T)
+    features = [SimpleNamespace(xy=p), SimpleNamespace(xy=q)]
+    assert parallax_evidence([pair], features, (640, 360), None).unexplained < 0.2
 
 
 def test_a_still_camera_is_no_parallax():
