@@ -11,6 +11,7 @@ import numpy.typing as npt
 from pydantic import Field
 
 from pipeline.contract import Frames, Motion, Options
+from stages._geometry.flicker import without_flicker
 from stages._geometry.vector_fields import scaled
 from stages.flow._consistency import confidence
 
@@ -108,6 +109,7 @@ def _both_ways(
     first: GrayArray, second: GrayArray, flow_between: Callable[[GrayArray, GrayArray], FloatArray]
 ) -> tuple[FloatArray, FloatArray]:
     h, w = first.shape
+    first, second = without_flicker([first, second])
     shortest = max(PADDED_PX, -(-max(h, w) // NARROWEST))
     if min(h, w) < shortest:
         more = (0, max(shortest - h, 0), 0, max(shortest - w, 0))

@@ -16,6 +16,7 @@ import cv2
 import numpy as np
 
 from pipeline.contract import Array
+from stages._geometry.flicker import without_flicker
 
 __all__ = [
     "WINDOW",
@@ -58,13 +59,17 @@ class ComparedImage:
     """float32 [H, W]: gradient magnitude, gray levels per pixel."""
 
     @classmethod
-    def of(cls, image: Array, size: tuple[int, int], hidden: Array | None = None) -> Self:
-        """Convert an RGB image, uint8 [H, W, 3], at the given size (width, height).
+    def of_clip(cls, images: Array, size: tuple[int, int], hidden: Array | None) -> list[Self]:
+        """Convert RGB frames, uint8 [T, H, W, 3], at the given size (width, height).
 
         What moves into the `hidden` pixels, bool of that size, leaves the image as at its border.
         """
-        luma = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
-        gray = cv2.resize(luma, size, interpolation=cv2.INTER_AREA).astype(np.float32)
+        lumas = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in images)
+        small = [cv2.resize(luma, size, interpolation=cv2.INTER_AREA) for luma in lumas]
+        return [cls._of(gray.astype(np.float32), hidden) for gray in without_flicker(small)]
+
+    @classmethod
+    def _of(cls, gray: Array, hidden: Array | None) -> Self:
         dx = cv2.Sobel(gray, cv2.CV_32F, 1, 0, scale=1 / 8)
         dy = cv2.Sobel(gray, cv2.CV_32F, 0, 1, scale=1 / 8)
         window = np.ones((3, 3), np.uint8)

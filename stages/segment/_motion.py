@@ -73,7 +73,7 @@ def moving_patches(
             ignored = grown(covered, WINDOW)
             for confidence in trust:
                 confidence[ignored] = 0
-        pictures = [ComparedImage.of(image, size, hidden) for image in frames.images]
+        pictures = ComparedImage.of_clip(frames.images, size, hidden)
         pixel = max(size) / min(max(height, width), FLOW_SIDE)
         apart_ns = np.diff(frames.pts_ns)
         pairs = [

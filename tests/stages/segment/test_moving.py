@@ -290,3 +290,23 @@ def test_sparse_flow_tells_objects_from_the_motion_of_the_camera(
     masks = opened("segment", "moving").process(frames, motion)
     assert masks.moving.any() == (moving_s is not None)
     assert masks.moving.mean() < 0.2
+
+
+@pytest.mark.parametrize("bands", [0, 3], ids=["exposure", "flicker"])
+def test_changing_light_before_a_camera_at_rest_is_no_motion(bands: int) -> None:
+    still = 1.4 * alone("static", 1).images[0]
+    rows = np.linspace(0, 1, len(still))[:, None, None]
+    light = [1 + 0.15 * np.sin(2 * np.pi * bands * rows + 0.8 * t) for t in range(8)]
+    images = np.minimum(np.stack([still * one for one in light]), 255).astype(np.uint8)
+    frames = clip_of(images, np.arange(8) * 200_000_000)
+    motion = opened("flow", "dis").process(frames)
+    assert np.quantile(np.abs(motion.flow), 0.99) < 0.3
+    assert not opened("segment", "moving").process(frames, motion).moving.any()
+
+    for t, image in enumerate(images):
+        image[60:140, 40 + 12 * t : 80 + 12 * t] = still[:80, :40] // 4
+    frames = clip_of(images, frames.pts_ns)
+    moving = (
+        opened("segment", "moving").process(frames, opened("flow", "dis").process(frames)).moving
+    )
+    assert moving[3, 60:140, 76:116].mean() > 0.8
