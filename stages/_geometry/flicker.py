@@ -7,8 +7,6 @@ same, and is removed too.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import cv2
 import numpy as np
 
@@ -24,29 +22,28 @@ LEAST = 1.0
 """Median difference in gray levels below which nothing needs to be explained."""
 EXPLAINED = 0.5
 """Share of the median difference that may remain. With a moving camera, nearly all of it does."""
+WORST_ROW = 1.5
+"""The same for any single row."""
 WHITE = 245
 """Gray level from which a pixel counts as clipped, after compression."""
 MOST = 1.5
 """Largest gain of a row, relative to that of the image: more is an object that fills the row."""
+MOST_OVERALL = 2.0
+"""Largest gain of the image: after more, as in a fade, few gray levels would be left."""
 
 
-def without_flicker(frames: Sequence[Array]) -> list[Array]:
-    """Return consecutive frames, uint8 [H, W], with the brightness of the first in every row.
+def without_flicker(first: Array, second: Array) -> tuple[Array, Array]:
+    """Return two frames, uint8 [H, W], with the brightness of the first in every row.
 
-    Frames of a camera that moves, and those whose brightness is steady, are returned as they are.
+    Frames of a camera that moves, and those whose brightness is steady, are returned themselves.
     """
-    matched, white = [frames[0]], None
-    for frame in frames[1:]:
-        gain = _row_gain(matched[-1], frame)
-        if gain is None:
-            matched.append(frame)
-            continue
-        matched.append(np.minimum(frame * gain + 0.5, 255).astype(np.uint8))
-        white = np.minimum(WHITE * gain, WHITE if white is None else white)
-    if white is None:
-        return matched
-    # What is clipped in one frame may be any brighter in the others.
-    return [np.minimum(frame, white.astype(np.uint8)) for frame in matched]
+    gain = _row_gain(first, second)
+    if gain is None:
+        return first, second
+    # What is clipped in one frame may be any brighter in the other.
+    white = WHITE * np.minimum(gain, 1)
+    first, second = (np.minimum(one, white) for one in (first, second * gain + 0.5))
+    return first.astype(np.uint8), second.astype(np.uint8)
 
 
 def _row_gain(first: Array, second: Array) -> Array | None:
@@ -57,14 +54,17 @@ def _row_gain(first: Array, second: Array) -> Array | None:
     down, across = (max(1, side // count) for side, count in zip(first.shape, SAMPLES, strict=True))
     a, b = (one[:, ::across].astype(np.float32) + 1 for one in (first, second))
     some, others = a[::down], b[::down]
-    before = _median(np.abs(some - others).ravel())
+    # By rows, since a gain explains any tilt over a smooth sky, but not over the ground.
+    before = _median(np.abs(some - others)).mean()
     if before < LEAST:
         return None
-    after = _median(np.abs(some - _median(some / others)[:, None] * others).ravel())
-    if after >= EXPLAINED * before:
+    after = _median(np.abs(some - _median(some / others)[:, None] * others))
+    if after.mean() >= EXPLAINED * before or after.max() >= WORST_ROW * before:
         return None
     gain = _median(a / b)
     usual = _median(gain)
+    if not 1 / MOST_OVERALL < usual < MOST_OVERALL:
+        return None
     gain = np.clip(gain, usual / MOST, usual * MOST)[:, None]
     return cv2.blur(gain, (1, 2 * int(ROWS * len(a) / 2) + 1))
 

@@ -109,7 +109,7 @@ def _both_ways(
     first: GrayArray, second: GrayArray, flow_between: Callable[[GrayArray, GrayArray], FloatArray]
 ) -> tuple[FloatArray, FloatArray]:
     h, w = first.shape
-    first, second = without_flicker([first, second])
+    first, second = without_flicker(first, second)
     shortest = max(PADDED_PX, -(-max(h, w) // NARROWEST))
     if min(h, w) < shortest:
         more = (0, max(shortest - h, 0), 0, max(shortest - w, 0))

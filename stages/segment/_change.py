@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Self
 
 import cv2
@@ -24,6 +25,7 @@ __all__ = [
     "ComparedImage",
     "PlaneParallax",
     "change",
+    "compared_pairs",
     "exposure",
     "swept_change",
 ]
@@ -59,17 +61,12 @@ class ComparedImage:
     """float32 [H, W]: gradient magnitude, gray levels per pixel."""
 
     @classmethod
-    def of_clip(cls, images: Array, size: tuple[int, int], hidden: Array | None) -> list[Self]:
-        """Convert RGB frames, uint8 [T, H, W, 3], at the given size (width, height).
+    def of(cls, luma: Array, hidden: Array | None = None) -> Self:
+        """Convert gray levels, uint8 [H, W].
 
-        What moves into the `hidden` pixels, bool of that size, leaves the image as at its border.
+        What moves into the `hidden` pixels, bool [H, W], leaves the image as at its border.
         """
-        lumas = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in images)
-        small = [cv2.resize(luma, size, interpolation=cv2.INTER_AREA) for luma in lumas]
-        return [cls._of(gray.astype(np.float32), hidden) for gray in without_flicker(small)]
-
-    @classmethod
-    def _of(cls, gray: Array, hidden: Array | None) -> Self:
+        gray = luma.astype(np.float32)
         dx = cv2.Sobel(gray, cv2.CV_32F, 1, 0, scale=1 / 8)
         dy = cv2.Sobel(gray, cv2.CV_32F, 0, 1, scale=1 / 8)
         window = np.ones((3, 3), np.uint8)
@@ -166,6 +163,19 @@ class Change:
     def beyond(self, noise: float) -> Array:
         """Return the change relative to the limit for this noise: above 1 it is significant."""
         return self.difference / np.float32(TIMES_NOISE * max(1.4826 * noise, LEAST_NOISE))
+
+
+def compared_pairs(
+    images: Array, size: tuple[int, int], hidden: Array | None
+) -> list[tuple[ComparedImage, ComparedImage]]:
+    """Return the neighboring frames of a clip, uint8 [T, H, W, 3], at a size (width, height)."""
+    lumas = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in images)
+    small = [cv2.resize(luma, size, interpolation=cv2.INTER_AREA) for luma in lumas]
+    pairs = list(pairwise(ComparedImage.of(luma, hidden) for luma in small))
+    for t, (first, second) in enumerate(map(without_flicker, small, small[1:])):
+        if first is not small[t]:
+            pairs[t] = ComparedImage.of(first, hidden), ComparedImage.of(second, hidden)
+    return pairs
 
 
 def exposure(there: ComparedImage, here: ComparedImage) -> float:

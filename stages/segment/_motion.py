@@ -9,7 +9,7 @@ import numpy as np
 
 from pipeline.contract import Array, Frames, Motion
 from stages._geometry.vector_fields import masked, resized
-from stages.segment._change import WINDOW, ComparedImage
+from stages.segment._change import WINDOW, compared_pairs
 from stages.segment._evidence import SURE, changed_since, evidence_of_motion
 from stages.segment._patches import followed, grown, matters, numbered, patches
 
@@ -73,15 +73,14 @@ def moving_patches(
             ignored = grown(covered, WINDOW)
             for confidence in trust:
                 confidence[ignored] = 0
-        pictures = ComparedImage.of_clip(frames.images, size, hidden)
+        pictures = compared_pairs(frames.images, size, hidden)
         pixel = max(size) / min(max(height, width), FLOW_SIDE)
         apart_ns = np.diff(frames.pts_ns)
         pairs = [
             evidence_of_motion(
                 flow[t],
                 trust[t],
-                pictures[t],
-                pictures[t + 1],
+                *pictures[t],
                 pixel,
                 apart_ns[t] < LONGEST_NS,
                 ignored,
@@ -93,10 +92,12 @@ def moving_patches(
         both = [pair.change for pair in pairs]
         latest = nothing[0] > 0
         if matters(both[-1]):
-            latest = changed_since(pictures[-1], pictures[-2], pairs[-1], both[-1] > 1) > 1
+            before, here = pictures[-1]
+            latest = changed_since(here, before, pairs[-1], both[-1] > 1) > 1
         for t in range(1, count - 1):
             if matters(both[t]) and pairs[t - 1].camera is not None:
-                since = changed_since(pictures[t], pictures[t - 1], pairs[t - 1], both[t] > 1)
+                before, here = pictures[t - 1]
+                since = changed_since(here, before, pairs[t - 1], both[t] > 1)
                 both[t] = np.minimum(both[t], since)
         strength = [np.maximum(pair.motion, one) for pair, one in zip(pairs, both, strict=True)]
         certain = np.stack([patches(one) for one in both])

@@ -27,7 +27,7 @@ def picture(background_px: int, near_px: tuple[int, int], gain: float = 1.0) -> 
     image[rows.start + down : rows.stop + down, columns.start + right : columns.stop + right] = (
         board[NEAR]
     )
-    return ComparedImage.of_clip((gain * image[None]).astype(np.uint8), (WIDTH, HEIGHT), None)[0]
+    return ComparedImage.of(cv2.cvtColor((gain * image).astype(np.uint8), cv2.COLOR_RGB2GRAY))
 
 
 SLID = np.array([[1.0, 0, 2], [0, 1, 0], [0, 0, 1]])

@@ -12,6 +12,7 @@ import pytest
 from pipeline.contract import Context, Frames, Keyframes, Masks, Motion, Views
 from pipeline.contract.stage import find, options_of
 from pipeline.errors import PartNotMade
+from stages._geometry.flicker import without_flicker
 from tests.support.motions import clip_of
 from tests.support.scenes import (
     CloudScore,
@@ -310,3 +311,24 @@ def test_changing_light_before_a_camera_at_rest_is_no_motion(bands: int) -> None
         opened("segment", "moving").process(frames, opened("flow", "dis").process(frames)).moving
     )
     assert moving[3, 60:140, 76:116].mean() > 0.8
+
+
+def test_a_tilt_under_a_smooth_sky_and_a_fade_are_no_flicker() -> None:
+    scene = np.random.default_rng(0).integers(40, 210, (200, 320), np.uint8)
+    scene[:170] = np.linspace(60, 240, 170)[:, None]
+    first = scene[:180]
+    for second in (scene[6:186], first // 3):
+        assert without_flicker(first, second)[1] is second
+
+
+def test_a_flash_does_not_hide_what_is_bright_in_other_frames() -> None:
+    images = np.repeat(160 + alone("static", 1).images[:1] // 12, 10, axis=0)
+    for t, image in enumerate(images):
+        image[60:140, 40 + 12 * t : 80 + 12 * t] += 55
+    images[:, :50] //= 2
+    images[:, :, 200:] //= 2
+    images[:, :, :30] //= 2
+    images[8] = np.minimum(1.6 * images[8], 255)
+    frames = clip_of(images, np.arange(10) * 200_000_000)
+    motion = opened("flow", "dis").process(frames)
+    assert opened("segment", "moving").process(frames, motion).moving[3, 60:140, 76:116].any()
