@@ -31,8 +31,10 @@ distance of its matches from their epipolar lines: 3.4 deviations, 0.4 % of pure
 LEAST = 0.001
 """Smallest significant residual as a share of the longer side, and at least half a pixel
 (rolling shutter, lens distortion)."""
-FIXED = 0.02
-"""Share of the median motion below which a match is on a clock or logo that is not masked yet."""
+FIXED, MOST_FIXED = 0.02, 0.15
+"""Share of the median motion below which a match may be on a clock that is not masked yet, and the
+largest share of such matches: more are a distant background. They are left out of the fit, and
+count as unexplained."""
 ENOUGH = 0.3
 """Minimum share of matches unexplained by rotation and zoom, at the 80th percentile of the pairs.
 
@@ -77,10 +79,12 @@ def parallax_evidence(
         spread = np.linspace(0, len(pair.inliers) - 1, min(MATCHES, len(pair.inliers)))
         p, q = _points(pair.i, pair.j, features, pair.inliers[spread.astype(np.int64)])
         moved = np.linalg.norm(p - q, axis=1)
-        scene = moved >= FIXED * np.median(moved)
-        p, q = p[scene], q[scene]
+        fixed = moved < FIXED * np.median(moved)
+        fixed &= fixed.mean() < MOST_FIXED
+        p, q = p[~fixed], q[~fixed]
         residual = fit_rotation_zoom(p, q, size, focal_px=focal_px).residual_px
-        rows.append((_unexplained(p, q, residual, least_px), np.median(residual), np.median(moved)))
+        share = fixed.mean() + (1 - fixed.mean()) * _unexplained(p, q, residual, least_px)
+        rows.append((share, np.median(residual), np.median(moved)))
     unexplained, residual, moved = np.percentile(np.array(rows), 80, axis=0)
     return ParallaxEvidence(
         unexplained=float(unexplained),

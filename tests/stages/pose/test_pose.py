@@ -163,6 +163,15 @@ def test_a_camera_that_pans_with_a_long_lens_and_a_clock_is_no_parallax(turn_deg
     assert parallax_evidence([pair], features, (640, 360), None).unexplained < 0.2
 
 
+def test_a_skyline_that_stays_behind_a_passing_wall_is_parallax():
+    random = np.random.default_rng(0)
+    p = random.uniform((0, 0), (640, 360), (200, 2))
+    q = p + np.where(p[:, 1:] > 150, (25, 0), 0) + random.normal(0, 0.15, p.shape)
+    pair = Pair(i=0, j=1, inliers=np.tile(np.arange(200), (2, 1)).T)
+    features = [SimpleNamespace(xy=p), SimpleNamespace(xy=q)]
+    assert not parallax_evidence([pair], features, (640, 360), None).no_parallax
+
+
 def test_a_still_camera_is_no_parallax():
     text = reason(keyframes_of(alone("object-moving", seed=1, seconds=1.0), 6))
     assert text.startswith("no parallax: the camera stands still (")
