@@ -228,12 +228,7 @@ class Model(LearnedStage[Config]):
             geometry = self._geometry(views) if self.config.fuse == "multiview" else None
             anchors = _measured(views, geometry)
             depth = self._predicted(views, anchors, geometry)
-            try:
-                made = self._aligned(depth, anchors)
-            except PartNotMade:
-                if geometry is None:
-                    raise
-                made = None
+            made = self._aligned(depth, anchors, needed=geometry is None)
             self._fuse(views, depth, geometry, made, range(count))
         if self._quality:
             self._report(list(self._quality.values()))
@@ -261,18 +256,22 @@ class Model(LearnedStage[Config]):
         anchors, at = anchors_of(views, around), [around.index(row) for row in rows]
         for k, points in zip(at, own, strict=True):
             anchors[k] = points
-        try:
-            made = self._aligned([self._predictions[index[row]].values for row in around], anchors)
-        except PartNotMade:
-            if geometry is None and not self._quality:
-                raise
-            made = None
+        predicted = [self._predictions[index[row]].values for row in around]
+        made = self._aligned(predicted, anchors, needed=geometry is None and not self._quality)
         self._fuse(some, depth, geometry, made, at)
         return depth
 
-    def _aligned(self, predicted: Map | list[Map], anchors: list[Anchors]) -> Alignment:
+    def _aligned(
+        self, predicted: Map | list[Map], anchors: list[Anchors], *, needed: bool
+    ) -> Alignment | None:
+        """Fit predictions to the anchors; if none fits, that is an error only where `needed`."""
         drift, seed = self.config.drift, self.context.seed
-        return align(predicted, anchors, self._kind, drift=drift, seed=seed)
+        try:
+            return align(predicted, anchors, self._kind, drift=drift, seed=seed)
+        except PartNotMade:
+            if needed:
+                raise
+            return None
 
     def _fuse(
         self,

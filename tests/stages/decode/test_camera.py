@@ -221,17 +221,22 @@ def test_a_long_time_between_pictures_does_not_restart_the_decoder(
         options={"g": "20", "bf": "0"},
     )
     with Loopback(film) as server:
-        (got,) = segments(connect(server.url(), for_s=4.5))
+        (got,) = segments(connect(server.url(), for_s=4.5, read_s=0.5, connect_s=2))
     assert [number for _, _, number in got][:5] == list(range(5))
+
+
+def damaged_once(folder: Path, reported: Reported) -> list[list[tuple[int, int, int]]]:
+    """The segments of a camera whose picture 40 is damaged; the next keyframe is 60."""
+    options = {"g": "30", "tune": "zerolatency"}
+    film = write_video(folder / "plain.mp4", map(numbered, range(90)), options=options)
+    with Loopback(film, loop=True, damage="40") as server:
+        return list(segments(connect(server.url(), reported, for_s=2.7)))
 
 
 @pytest.mark.slow
 def test_damage_costs_pictures_up_to_the_next_keyframe_only(tmp_path: Path) -> None:
     reported = Reported()
-    options = {"g": "30", "tune": "zerolatency"}
-    film = write_video(tmp_path / "plain.mp4", map(numbered, range(90)), options=options)
-    with Loopback(film, loop=True, damage="40") as server:
-        (got,) = segments(connect(server.url(), reported, for_s=2.7))
+    (got,) = damaged_once(tmp_path, reported)
     numbers = [number for _, _, number in got]
     assert numbers[:50] == [*range(40), *range(60, 70)]
     # Time goes on under what is missing.
@@ -376,10 +381,7 @@ def test_a_long_gap_of_damaged_pictures_ends_the_segment(
 ) -> None:
     monkeypatch.setattr("stages.decode._camera.live_reader.GAP_S", 0.5)
     reported = Reported()
-    options = {"g": "30", "tune": "zerolatency"}
-    film = write_video(tmp_path / "plain.mp4", map(numbered, range(90)), options=options)
-    with Loopback(film, loop=True, damage="40") as server:
-        first, second = segments(connect(server.url(), reported, for_s=2.7))
+    first, second = damaged_once(tmp_path, reported)
     assert [first[-1][2], second[0][2]] == [39, 60]
     assert figures(reported)["reconnects"] == 0
 

@@ -148,28 +148,37 @@ def test_pairs_with_a_few_matches_left_are_no_evidence():
     assert parallax_evidence(pairs, features, (100, 100), None).pairs == 0
 
 
-@pytest.mark.parametrize(("turn_deg", "noisy_share"), [(4, 0.4), (22, 0.0)])
-def test_a_camera_that_pans_with_a_long_lens_and_a_clock_is_no_parallax(turn_deg, noisy_share):
+def evidence_of(p, q):
+    """Of one pair of 640x360 images with matches from `p` to `q`."""
+    pair = Pair(i=0, j=1, inliers=np.tile(np.arange(len(p)), (2, 1)).T)
+    features = [SimpleNamespace(xy=p), SimpleNamespace(xy=q)]
+    return parallax_evidence([pair], features, (640, 360), None)
+
+
+@pytest.mark.parametrize(
+    ("focal_px", "turn_deg", "noisy_share", "on_clock"),
+    [(1100, 4, 0.4, 7), (1100, 22, 0.0, 7), (1800, 10, 0.0, 0), (1800, 10, 0.0, 20)],
+)
+def test_a_camera_that_pans_with_a_long_lens_and_a_clock_is_no_parallax(
+    focal_px, turn_deg, noisy_share, on_clock
+):
     """Features of soft images are found at all scales, and the coarse ones are inexact."""
-    random, K = np.random.default_rng(0), np.array([[1100, 0, 320], [0, 1100, 180], [0, 0, 1.0]])
+    random = np.random.default_rng(0)
+    K = np.array([[focal_px, 0, 320], [0, focal_px, 180], [0, 0, 1.0]])
     H = K @ cv2.Rodrigues(np.radians([0.3 * turn_deg, turn_deg, 0]))[0] @ np.linalg.inv(K)
     p = random.uniform((0, 0), (640, 360), (2000, 2))
     q = cv2.perspectiveTransform(p[None], H)[0]
     p, q = (one[((q > 0) & (q < (640, 360))).all(axis=1)][:200] for one in (p, q))
     q += random.normal(size=q.shape) * np.where(random.random((len(q), 1)) < noisy_share, 2.5, 0.15)
-    p[:7] = q[:7] = random.uniform((10, 10), (300, 30), (7, 2))
-    pair = Pair(i=0, j=1, inliers=np.tile(np.arange(len(p)), (2, 1)).T)
-    features = [SimpleNamespace(xy=p), SimpleNamespace(xy=q)]
-    assert parallax_evidence([pair], features, (640, 360), None).unexplained < 0.2
+    p[:on_clock] = q[:on_clock] = random.uniform((10, 10), (300, 30), (on_clock, 2))
+    assert evidence_of(p, q).unexplained < 0.2
 
 
 def test_a_skyline_that_stays_behind_a_passing_wall_is_parallax():
     random = np.random.default_rng(0)
     p = random.uniform((0, 0), (640, 360), (200, 2))
     q = p + np.where(p[:, 1:] > 150, (25, 0), 0) + random.normal(0, 0.15, p.shape)
-    pair = Pair(i=0, j=1, inliers=np.tile(np.arange(200), (2, 1)).T)
-    features = [SimpleNamespace(xy=p), SimpleNamespace(xy=q)]
-    assert not parallax_evidence([pair], features, (640, 360), None).no_parallax
+    assert not evidence_of(p, q).no_parallax
 
 
 def test_a_still_camera_is_no_parallax():
