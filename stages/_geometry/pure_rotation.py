@@ -20,6 +20,8 @@ LEAST_TURN_DEG = 1.0
 """Rotation between two keyframes below which the camera does not turn."""
 FOCAL_PRIOR = (0.0, 0.5)
 """Mean and deviation of log(f / longer side): phones are near 0.8, COLMAP's guess is 1.2."""
+LONG_PRIOR = 1.1
+"""Its mean for a long lens: a field of view of 19 degrees."""
 DISTORTION_DEVIATION = 0.03
 """Deviation of the radial coefficient, where the image corner has radius 1 (half diagonal)."""
 STEPS, MOST_STEPS = 12, 40
@@ -50,7 +52,13 @@ class RotationZoom:
 
 
 def fit_rotation_zoom(
-    p: Array, q: Array, size: tuple[int, int], *, focal_px: float | None = None, noise_px: float = 1
+    p: Array,
+    q: Array,
+    size: tuple[int, int],
+    *,
+    focal_px: float | None = None,
+    long_lens: bool = False,
+    noise_px: float = 1,
 ) -> RotationZoom:
     """Fit the rotation and zoom that map points `p` to `q`, both [N, 2] px, with outliers.
 
@@ -59,6 +67,8 @@ def fit_rotation_zoom(
         q: The same points in the second image.
         size: Width and height of both images.
         focal_px: Focal length, if known.
+        long_lens: Whether to look for a field of view of about 14 to 25 degrees. The fit often
+            does not converge to those from the usual ones.
         noise_px: Points with residuals of several times this are downweighted (Cauchy weights).
     """
     center = np.array(size) / 2
@@ -67,7 +77,7 @@ def fit_rotation_zoom(
     half_diagonal = float(np.hypot(*center))
     # Parameters: rotation vector, log zoom, log(f / side), radial distortion.
     x = np.zeros(6)
-    x[4] = np.log(focal_px / side) if focal_px else FOCAL_PRIOR[0]
+    x[4] = np.log(focal_px / side) if focal_px else LONG_PRIOR if long_lens else FOCAL_PRIOR[0]
     # From no zoom, a factor of 1.5 or more may not converge.
     x[3] = np.log(_spread(b) / _spread(a))
     x[:3] = cv2.Rodrigues(_align_directions(a, b / np.exp(x[3]), np.exp(x[4]) * side))[0].ravel()

@@ -49,6 +49,7 @@ __all__ = [
     "wide_lens_warning",
 ]
 
+OR_PAN = "; a camera that only pans with a long lens gives the same images, and then a false place"
 FOCAL_ADVICE = (
     "give the field of view, such as pose.fov_deg=70, or turn the camera a little while it moves"
 )
@@ -180,7 +181,7 @@ def focal_warning(model: pycolmap.Reconstruction) -> str:
         return ""
     return (
         "the camera moves without turning, so its focal length is unknown and the place may be far "
-        f"too deep or too shallow: {FOCAL_ADVICE}"
+        f"too deep or too shallow: {FOCAL_ADVICE}{OR_PAN if faces_flat_scene(model) else ''}"
     )
 
 
@@ -191,7 +192,7 @@ def flat_scene_warning(model: pycolmap.Reconstruction) -> str:
     return (
         "the camera faces a flat scene, such as level ground from above, so its focal length and "
         "distance may be more than 5 % off: give the field of view, such as pose.fov_deg=70, or "
-        "also film the scene at a slant"
+        f"also film the scene at a slant{OR_PAN}"
     )
 
 

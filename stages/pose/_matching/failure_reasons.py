@@ -91,7 +91,10 @@ def why_no_model(
             else f"the camera only turns or zooms ({evidence.moved_px:.0f} px of motion, all but "
             f"{evidence.residual_px:.1f} px of it rotation or zoom)"
         )
-        return f"no parallax: {how}; reconstruction needs a camera that moves sideways"
+        flat = "; if it does, along a flat wall or over level ground, give pose.fov_deg"
+        return f"no parallax: {how}; reconstruction needs a camera that moves sideways" + (
+            flat if evidence.long_lens else ""
+        )
     if not enough_views(views, count):
         return (
             f"too little overlap: only {views} of {count} keyframes could be posed together "

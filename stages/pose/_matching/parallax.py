@@ -41,6 +41,10 @@ ENOUGH = 0.3
 Measured: rendered pans, tilts and zooms with hand shake 0.01 to 0.13, soft images of a camera that
 pans and zooms 0.14 to 0.21; pure dollies (which a zoom explains best) 0.46 to 0.92, a real slow
 hand-held pan with drift 0.45, every other real clip that reconstructs 0.93 to 0.98."""
+LONG_LENS = 0.15
+"""Share that a turn with a long lens may leave unexplained. It is smaller, since such a turn shifts
+the whole image, which also explains much of a step sideways. Still longer lenses are not tried: one
+of 7 degrees would explain a third of the rendered flights that look straight down."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -55,6 +59,8 @@ class ParallaxEvidence:
     """80th percentile over the pairs of the median motion."""
     pairs: int = 0
     """Number of pairs evaluated."""
+    long_lens: bool = False
+    """Whether only a long lens explains some pairs. A flat scene that passes looks the same."""
 
     @property
     def no_parallax(self) -> bool:
@@ -73,8 +79,7 @@ def parallax_evidence(
     pairs = [pair for pair in pairs if len(pair.inliers) >= MIN_INLIERS]
     if not pairs:
         return ParallaxEvidence()
-    least_px = max(0.5, LEAST * max(size))
-    rows = []
+    rows, long_lens = [], False
     for pair in pairs[:: max(1, len(pairs) // PAIRS)]:
         spread = np.linspace(0, len(pair.inliers) - 1, min(MATCHES, len(pair.inliers)))
         p, q = _points(pair.i, pair.j, features, pair.inliers[spread.astype(np.int64)])
@@ -82,8 +87,9 @@ def parallax_evidence(
         fixed = moved < FIXED * np.median(moved)
         fixed &= fixed.mean() < MOST_FIXED
         p, q = p[~fixed], q[~fixed]
-        residual = fit_rotation_zoom(p, q, size, focal_px=focal_px).residual_px
-        share = fixed.mean() + (1 - fixed.mean()) * _unexplained(p, q, residual, least_px)
+        share, residual, is_long = _fitted(p, q, size, focal_px)
+        long_lens |= is_long
+        share = fixed.mean() + (1 - fixed.mean()) * share
         rows.append((share, np.median(residual), np.median(moved)))
     unexplained, residual, moved = np.percentile(np.array(rows), 80, axis=0)
     return ParallaxEvidence(
@@ -91,6 +97,7 @@ def parallax_evidence(
         residual_px=float(residual),
         moved_px=float(moved),
         pairs=len(rows),
+        long_lens=long_lens,
     )
 
 
@@ -102,6 +109,20 @@ def has_parallax(pairs: list[Pair], evidence: Callable[[list[Pair]], ParallaxEvi
 
 def _points(i: int, j: int, features: list[Features], matches: Array) -> tuple[Array, Array]:
     return features[i].xy[matches[:, 0]], features[j].xy[matches[:, 1]]
+
+
+def _fitted(
+    p: Array, q: Array, size: tuple[int, int], focal_px: float | None
+) -> tuple[float, Array, bool]:
+    """Return the unexplained share of matches, their residuals, and whether the lens is long."""
+    least_px = max(0.5, LEAST * max(size))
+    residual = fit_rotation_zoom(p, q, size, focal_px=focal_px).residual_px
+    share = _unexplained(p, q, residual, least_px)
+    if focal_px is None and share >= ENOUGH:
+        of_long = fit_rotation_zoom(p, q, size, long_lens=True).residual_px
+        if (left := _unexplained(p, q, of_long, least_px)) < LONG_LENS:
+            return left, of_long, True
+    return share, residual, False
 
 
 def _unexplained(p: Array, q: Array, residual_px: Array, least_px: float) -> float:

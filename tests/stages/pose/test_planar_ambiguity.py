@@ -76,6 +76,11 @@ def test_a_file_that_looks_straight_down_is_no_slow_zoom() -> None:
     assert_right(nadir_flight(34), colmap)
 
 
+def test_a_flat_scene_may_be_a_pan_with_a_long_lens() -> None:
+    _, events = pose(keyframes(nadir_flight(5).images[:8]), odometry)
+    assert any(isinstance(one, Warn) and "pans with a long lens" in one.text for one in events)
+
+
 def flat_warned(images: np.ndarray, model: ModuleType, **options: float) -> tuple[bool, float]:
     """Return whether there is a warning about a flat scene, and the focal length, px."""
     views, events = pose(keyframes(images), model, **options)
