@@ -6,6 +6,7 @@ They are taken from the feed of each run (`pipeline.contract.event_feed`), with 
 from __future__ import annotations
 
 import json
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
@@ -16,6 +17,8 @@ from typing import Self
 from pipeline.contract.event_feed import FEED
 
 __all__ = ["EventFollower", "Receiver"]
+
+log = logging.getLogger(__name__)
 
 EVERY_S = 0.03
 LAST_WAIT_S = 2.0
@@ -53,7 +56,10 @@ class EventFollower:
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         self._ended.set()
-        self._thread.join(None if kind is None else LAST_WAIT_S)
+        self._thread.join(LAST_WAIT_S)
+        if kind is None and self._thread.is_alive():
+            log.warning("the run has ended; its last events wait until standard output is read")
+            self._thread.join()
 
     def follow(self, folder: Path, **fields: str) -> None:
         """Deliver the events of one more run as well, with these fields before those of the event.

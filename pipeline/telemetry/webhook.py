@@ -2,7 +2,7 @@
 
 A thread of its own sends one event after the other. Events wait in a bounded queue, which drops the
 oldest: a receiver that is slow, hangs or refuses never delays the run. An event that was answered
-with an error is sent a few times; while nothing answers at all, it is kept until something does.
+with an error is sent a few times; while the receiver is away or busy, it is kept until that ends.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import urllib.error
 import urllib.request
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Self
 from urllib.parse import unquote, urlsplit, urlunsplit
 
@@ -37,15 +38,20 @@ CLOSE_S = 5.0
 """Time at the end of a run for the events that still wait, s."""
 PASSING = (408, 425, 429)
 """Client errors after which the same request may succeed (RFC 9110, RFC 8470, RFC 6585)."""
+BUSY = (429, 503)
+"""Answers that do not depend on the event. A proxy also answers 502 if one event causes a crash."""
+LONGEST_ASKED_S = 600.0
+"""Longest wait that `Retry-After` can ask for, s."""
 
 
 class _Refused(Exception):
     """The receiver does not take an event."""
 
-    def __init__(self, why: str, *, tries: int | None) -> None:
-        """Give the reason, and how often to try; None for as long as it takes."""
+    def __init__(self, why: str, *, tries: int | None, wait_s: float = 0.0) -> None:
+        """Give the reason, how often to try (None for as long as it takes), and the least pause."""
         super().__init__(why)
         self.tries = tries
+        self.wait_s = wait_s
 
 
 class Webhook:
@@ -75,7 +81,8 @@ class Webhook:
         self._closing = threading.Event()
         self._closes_at = 0.0
         self._thread = threading.Thread(target=self._run, name="webhook", daemon=True)
-        self._opener = urllib.request.build_opener(_NoRedirects)
+        self._connections = _TimeLimit()
+        self._opener = urllib.request.build_opener(_NoRedirects, self._connections)
         self.taken = self.delivered = 0
 
     @property
@@ -132,12 +139,13 @@ class Webhook:
                 answers += error.tries is not None
                 if error.tries is not None and answers >= error.tries:
                     return
+                asked_s = error.wait_s
             else:
                 self.delivered += 1
                 return
             longest_s = min(RETRY_FIRST_S * 2.0 ** min(failures - 1, 20), RETRY_LONGEST_S)
             # The end of the run cuts the wait short.
-            if self._closing.wait(longest_s * random.uniform(0.5, 1.0)):
+            if self._closing.wait(max(asked_s, longest_s * random.uniform(0.5, 1.0))):
                 if time.monotonic() > self._closes_at:
                     return
                 time.sleep(RETRY_FIRST_S)
@@ -145,14 +153,17 @@ class Webhook:
     def _post(self, event: bytes) -> None:
         request = urllib.request.Request(self._url, event, self._headers, method="POST")
         try:
-            self._opener.open(request, timeout=TIMEOUT_S).close()
+            with self._connections:
+                self._opener.open(request, timeout=TIMEOUT_S).close()
         except urllib.error.HTTPError as error:
             error.close()
             passing = error.code >= 500 or error.code in PASSING
             moved = "; give the new address" if 300 <= error.code < 400 else ""
+            asked = re.fullmatch(r"\s*([0-9]{1,9})\s*", error.headers.get("Retry-After", ""))
             raise _Refused(
                 f"it answers {error.code} {http.client.responses.get(error.code, '')}{moved}",
-                tries=TRIES if passing else 1,
+                tries=None if error.code in BUSY else TRIES if passing else 1,
+                wait_s=min(float(asked[1]), LONGEST_ASKED_S) if asked else 0.0,
             ) from None
         except (OSError, http.client.HTTPException) as error:
             raise _explained(error) from None
@@ -168,6 +179,42 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
     def redirect_request(self, *words: Any, **more: Any) -> None:
         """Follow none."""
+
+
+class _TimeLimit(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
+    """Within this context, cuts off a request that takes twice `TIMEOUT_S`.
+
+    The timeout of a socket begins again with every byte that comes.
+    """
+
+    def __enter__(self) -> None:
+        self._connection: http.client.HTTPConnection | None = None
+        self._cut_off = False
+        self._timer = threading.Timer(2 * TIMEOUT_S, self._cut)
+        self._timer.daemon = True
+        self._timer.start()
+
+    def __exit__(self, *error: object) -> None:
+        self._timer.cancel()
+        self._timer.join()
+        if self._cut_off:
+            # Headers that were cut off look complete.
+            raise TimeoutError
+
+    def do_open(self, http_class: Any, req: urllib.request.Request, **options: Any) -> Any:
+        """Send a request, and remember its connection."""
+
+        def connection(*words: Any, **more: Any) -> Any:
+            self._connection = http_class(*words, **more)
+            return self._connection
+
+        return super().do_open(connection, req, **options)
+
+    def _cut(self) -> None:
+        if sock := self._connection and self._connection.sock:
+            self._cut_off = True
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
 
 
 def _explained(error: Exception) -> _Refused:

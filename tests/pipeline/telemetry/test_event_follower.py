@@ -76,3 +76,19 @@ def test_a_receiver_that_blocks_does_not_hold_up_an_aborted_run(tmp_path: Path) 
         aborted()
     assert time.monotonic() - began < 5
     release.set()
+
+
+def test_the_wait_for_a_stalled_reader_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("pipeline.telemetry.event_follower.LAST_WAIT_S", 0.01)
+    got: list[str] = []
+
+    def slowly(line: str) -> None:
+        time.sleep(0.3)
+        got.append(line)
+
+    with EventFollower({"a": tmp_path}, slowly):
+        write(tmp_path, "pan", "zoom")
+    assert len(got) == 2
+    assert "its last events wait until standard output is read" in caplog.text

@@ -5,7 +5,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
@@ -25,7 +25,7 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> None:
 
 
 class Server(ThreadingHTTPServer):
-    """Answers with the codes that it is given, then 200; code 0 stands for no answer."""
+    """Answers with the codes that it is given, then 200; 0 is no answer, 1 one without an end."""
 
     daemon_threads = True
 
@@ -48,7 +48,15 @@ class Handler(BaseHTTPRequestHandler):
         if not code:
             self.server.closing.wait(5)
             return
+        if code == 1:
+            with suppress(OSError):
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nX: ")
+                while not self.server.closing.wait(0.05):
+                    self.wfile.write(b"x")
+            return
         self.send_response(code)
+        if self.path == "/slowly":
+            self.send_header("Retry-After", "1")
         self.send_header("Location", "/elsewhere")
         self.end_headers()
 
@@ -89,14 +97,18 @@ def test_events_arrive_in_order_with_the_login_of_the_address() -> None:
     [
         ((500, 429), [0, 0, 0, 1, 2], 0, "it answers 500 Internal Server Error"),
         ((500,) * 5, [0] * 5 + [1, 2], 1, "it answers 500 Internal Server Error"),
+        ((503, 429) * 3, [0] * 7 + [1, 2], 0, "it answers 503 Service Unavailable"),
+        ((502,) * 5, [0] * 5 + [1, 2], 1, "it answers 502 Bad Gateway"),
         ((404,), [0, 1, 2], 1, "it answers 404 Not Found"),
         ((301,), [0, 1, 2], 1, "it answers 301 Moved Permanently; give the new address"),
         ((0,), [0, 0, 1, 2], 0, "it does not answer within 0.3 s"),
+        ((1,), [0, 0, 1, 2], 0, "it does not answer within 0.3 s"),
     ],
 )
 def test_what_is_refused_is_sent_again_where_that_may_help(
-    codes: tuple[int, ...], got: list[int], lost: int, why: str
+    codes: tuple[int, ...], got: list[int], lost: int, why: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(module, "CLOSE_S", 5.0)
     with serving(*codes) as server:
         shown = f"http://127.0.0.1:{server.server_port}/***"
         hook, said = send(f"http://u:hunter2@127.0.0.1:{server.server_port}/hunter2")
@@ -105,6 +117,19 @@ def test_what_is_refused_is_sent_again_where_that_may_help(
     assert said[0] == f"events do not reach {shown}: {why}; the run continues"
     assert ("1 of 3 events did not reach" in said[-1]) == bool(lost)
     assert "hunter2" not in "".join(said)
+
+
+def test_a_receiver_is_left_alone_for_as_long_as_it_asks() -> None:
+    with (
+        serving(429) as server,
+        Webhook(f"http://127.0.0.1:{server.server_port}/slowly", print) as hook,
+    ):
+        began = time.monotonic()
+        hook.put("0")
+        while hook.lost and time.monotonic() < began + 10:
+            time.sleep(0.02)
+        assert 1 <= time.monotonic() - began < 10
+    assert server.got == [0, 0]
 
 
 def test_events_wait_until_the_receiver_is_there() -> None:
