@@ -103,7 +103,7 @@ class StereoRaft(raft.Model):
 class Model(Stage[Config]):
     """Converts the disparity of each pair to depth."""
 
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
 
     @property
     def resources(self) -> Resources:
@@ -148,8 +148,8 @@ class Model(Stage[Config]):
 
     def _forget(self) -> None:
         self._maps, self._stack = ImageMaps(), GrowingStack()
-        self._factors: dict[ImageMap, float] = {}
-        """By which each map of a growing place was last scaled."""
+        self._factors: dict[ImageMap, float | None] = {}
+        """By which each map of a growing place was last scaled; None if it was left out."""
         self._moves = deque[npt.NDArray[np.float64]](maxlen=SAMPLED)
         """Of the features of the latest pairs."""
         self._vertical_px: float | None = None
@@ -185,10 +185,12 @@ class Model(Stage[Config]):
         zooms = views.intrinsics[:, 0, 0] / [one.focal_px for one in maps]
         anchors = [some.divided(zoom) for some, zoom in zip(anchors_of(views), zooms, strict=True)]
         factors = zooms * units_per_m(views, [one.values for one in maps], anchors, self, **RIG)
-        before = np.array([self._factors.get(one, np.nan) for one in maps])
+        before = np.array([self._factors.get(one) or np.nan for one in maps])
         factors = np.where(np.abs(factors / before - 1) < SAME_SCALE, before, factors)
-        self._factors = dict(zip(maps, factors.tolist(), strict=True))
-        return self._stack.of(list(self._factors.items()), lambda row: row[0].values * row[1])
+        # Unlike NaN, None equals itself, so that such a row is not written again.
+        self._factors = dict(zip(maps, np.where(factors > 0, factors, None).tolist(), strict=True))
+        rows = list(self._factors.items())
+        return self._stack.of(rows, lambda row: row[0].values * (row[1] or np.nan))
 
     def _meters(self, views: Views) -> Map:
         """Return the depth of each pair in meters, [K, H, W]."""

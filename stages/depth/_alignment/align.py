@@ -29,7 +29,7 @@ __all__ = [
     "align",
     "anchors_of",
     "one_scale",
-    "residual_of",
+    "ratios_of",
 ]
 
 Floats = npt.NDArray[np.float64]
@@ -180,11 +180,10 @@ def one_scale(measured: Iterable[Map], anchors: list[Anchors], *, seed: int = 0)
     return None if fit is None else float(np.exp(fit.theta[0]))
 
 
-def residual_of(depth: Iterable[Map], anchors: list[Anchors]) -> float:
-    """Return the median of |depth / measured - 1| over all points of all views; NaN for none."""
-    samples = [_Sample.of("scale", d, a) for d, a in zip(depth, anchors, strict=True)]
-    off = np.concatenate([np.abs(sample.x / sample.z - 1) for sample in samples])
-    return float(np.median(off)) if len(off) else float("nan")
+def ratios_of(depth: Iterable[Map], anchors: list[Anchors]) -> list[Floats]:
+    """Return depth / measured [N] of each view, at its points with known depth."""
+    samples = (_Sample.of("scale", d, a) for d, a in zip(depth, anchors, strict=True))
+    return [sample.x / sample.z for sample in samples]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import compress
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract import Stage, Views
+from pipeline.contract import Array, Stage, Views
 from pipeline.errors import PartNotMade
-from stages.depth._alignment.align import Anchors, anchors_of, one_scale, residual_of
+from stages.depth._alignment.align import LEAST_POINTS, Anchors, anchors_of, one_scale, ratios_of
 
 __all__ = ["in_units_of", "units_per_m"]
 
@@ -19,6 +20,13 @@ Map = npt.NDArray[np.float32]
 DOUBTFUL = 0.1
 """Residual that triggers a warning. Sensors and stereo rigs have errors of one to four percent;
 more indicates wrong units or cameras."""
+CONTRADICTED = 0.3
+"""Residual of a single view above which its depth is left out, if other views fit. Measured: at
+most 0.03 on red kitchen, and at least 0.4 after one camera of a rendered rig has frozen."""
+UNSTEADY, NOISY, LEAST_VIEWS = 0.01, 0.03, 6
+"""Median change of scale from view to view, residual and number of views from which two cameras
+count as not synchronized. Measured: 0.001 and 0.02 on red kitchen and with a rendered rig; 0.02
+and 0.06 if its right camera is 0.1 s late."""
 
 
 def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: str) -> Map:
@@ -26,7 +34,8 @@ def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: 
 
     With metric poses the scale is unchanged; with poses of arbitrary scale, one scale for all views
     is estimated from the sparse points. Reports `depth_units_per_m` in the second case, and
-    `alignment_residual_share` if there are points.
+    `alignment_residual_share` if there are points. A map that its points contradict becomes
+    unknown, with a warning.
 
     Args:
         views: The K views.
@@ -38,7 +47,8 @@ def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: 
     Raises:
         PartNotMade: The scale cannot be estimated.
     """
-    depth *= np.float32(units_per_m(views, depth, anchors_of(views), stage, what=what, see=see))
+    factors = units_per_m(views, depth, anchors_of(views), stage, what=what, see=see)
+    depth *= factors.astype(np.float32)[:, None, None]
     if views.masks is not None:
         depth[views.masks] = np.nan
     return depth
@@ -52,8 +62,11 @@ def units_per_m(
     *,
     what: str,
     see: str,
-) -> float:
-    """Return the factor by which `in_units_of` scales depth, given the points of each view."""
+) -> Array:
+    """Return the factors [K] by which `in_units_of` scales depth, given the points of each view.
+
+    They are equal, except for NaN where the points contradict a map.
+    """
     scale: float | None = 1.0
     if views.scale == "arbitrary":
         scale = one_scale(depth, anchors, seed=stage.context.seed)
@@ -64,12 +77,49 @@ def units_per_m(
                 "pose.scale if their format has no unit), or depth.model=multiview"
             )
         stage.measure("depth_units_per_m", scale)
-    residual = residual_of(depth, [some.divided(scale) for some in anchors])
-    if np.isfinite(residual):
-        stage.measure("alignment_residual_share", residual)
+        if not views.growing:
+            stage.warn(f"lengths are not in meters: by {what}, one unit is {1 / scale:.4g} m")
+    ratios = ratios_of(depth, [some.divided(scale) for some in anchors])
+    wrong = _contradicted(ratios)
+    if wrong.any():
+        first_s, last_s = views.pts_ns[wrong][[0, -1]] / 1e9
+        stage.warn(
+            f"{what}'s depth contradicts the poses in {wrong.sum()} of {len(wrong)} views "
+            f"({first_s:.1f}-{last_s:.1f} s) and is left out there: a camera may have frozen, or "
+            "the scale of the poses has drifted"
+        )
+    if any(map(len, ratios)):
+        _report_agreement(list(compress(ratios, ~wrong)), stage, what=what, see=see)
+    return np.where(wrong, np.nan, scale)
+
+
+def _contradicted(ratios: list[Array]) -> Array:
+    """Return which views are far off although others fit, bool [K]."""
+    own = np.array([_residual(some) if len(some) >= LEAST_POINTS else np.nan for some in ratios])
+    return (own > CONTRADICTED) & (own <= DOUBTFUL).any()
+
+
+def _report_agreement(ratios: list[Array], stage: Stage[Any], *, what: str, see: str) -> None:
+    """Measure how well the depth of some views fits their points, and warn if it does not."""
+    residual = _residual(np.concatenate(ratios))
+    stage.measure("alignment_residual_share", residual)
     if residual > DOUBTFUL:
         stage.warn(
             f"{what}'s depth and the sparse points differ by {100 * residual:.0f} % (median): "
             f"check {see}"
         )
-    return scale
+    elif residual > NOISY and (change := _change_of_scale(ratios)) > UNSTEADY:
+        stage.warn(
+            f"the scale of {what}'s depth changes by {100 * change:.0f} % from view to view, and "
+            "may be far off: check that its cameras are synchronized"
+        )
+
+
+def _residual(ratios: Array) -> float:
+    return float(np.median(np.abs(ratios - 1)))
+
+
+def _change_of_scale(ratios: list[Array]) -> float:
+    """Return the median change between neighboring views; a drift of the poses is far slower."""
+    scales = [np.median(some) for some in ratios if len(some) >= LEAST_POINTS]
+    return float(np.median(np.abs(np.diff(scales)))) if len(scales) >= LEAST_VIEWS else 0.0

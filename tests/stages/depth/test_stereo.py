@@ -138,11 +138,36 @@ def test_the_range_follows_what_is_near(views: Views, disparity: np.ndarray) -> 
 @pytest.mark.parametrize("factor", [0.13, 25.0])
 def test_of_an_arbitrary_scale_it_follows_the_points(views: Views, factor: float) -> None:
     wanted, _, _ = made(views)
-    found, figures, _ = made(resized(views, factor))
+    found, figures, (warning,) = made(resized(views, factor))
+    assert warning.startswith("lengths are not in meters: by the stereo rig, one unit is ")
+    assert float(warning.split()[-2]) == pytest.approx(1 / factor, rel=0.01)
     assert figures["depth_units_per_m"] == pytest.approx(factor, rel=0.01)
     both = np.isfinite(found) & np.isfinite(wanted)
     assert both.mean() > 0.85
     assert np.allclose(found[both], factor * wanted[both], rtol=0.012)
+
+
+@pytest.mark.parametrize("grows", [False, True])
+def test_maps_of_a_camera_that_has_frozen_are_left_out(views: Views, grows: bool) -> None:
+    views = changed(resized(views, 2), growing=grows, incremental=grows)
+    frozen = views.right.copy()
+    frozen[3:] = frozen[2]
+    found, _, warnings = made(changed(views, right=frozen))
+    assert np.isnan(found[3:]).all()
+    assert np.isfinite(found[:3]).mean() > 0.8
+    assert "contradicts the poses in 2 of 5 views (0.6-0.8 s)" in warnings[-1]
+
+
+@pytest.mark.parametrize("late_m", [0, 0.012])
+def test_cameras_that_are_not_synchronized_are_reported(late_m: float) -> None:
+    """At an uneven speed, the camera that is late is nearer to the other one in some pairs."""
+    film = stereo_film(range(0, 56, 7))
+    poses = film.T_world_camera.copy()
+    late = late_m * np.array([0.1, 1, 0.3, 1.4, 0, 0.8, 1.6, 0.5])
+    poses[1::2, :3, 3] -= late[:, None] * poses[1::2, :3, 0]
+    film = dataclasses.replace(film, path=dataclasses.replace(film.path, T_world_camera=poses))
+    _, _, warnings = made(changed(resized(stereo_views(film), 2), growing=True))
+    assert ["are synchronized" in text for text in warnings] == [True] * bool(late_m)
 
 
 @pytest.mark.slow
