@@ -104,6 +104,8 @@ class Run:
     """Whether the run was still being written when it was opened: `manifest` is empty then."""
     interrupted: bool = field(default=False, repr=False)
     """Whether it is the run of a camera that was killed or aborted: `manifest` is empty as well."""
+    _whole: Run | None = field(default=None, repr=False)
+    """The run of which this is a place. They share the table of frames, which may be large."""
 
     def __repr__(self) -> str:
         parts = ", ".join(self.parts) or "nothing"
@@ -208,6 +210,8 @@ class Run:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
+        if self._whole is not None:
+            return self._whole.frames
         path = self._path("frames")
         try:
             return pq.read_table(path)
@@ -451,7 +455,8 @@ def open(folder: str | Path, *, or_running: bool = False) -> Run:
     """
     path = Path(folder)
     if (root := run_of_place(path)) != path and path.is_dir():
-        return _place(open(root, or_running=or_running), path)
+        run = open(root, or_running=or_running)
+        return run if path.name == "0" else _place(run, path)
     opened = RunFolder.finished(path, or_running=or_running)
     interrupted, manifest = opened.interrupted, opened.manifest()
     assert manifest is not None or or_running, "a finished run has a manifest"
@@ -462,7 +467,7 @@ def open(folder: str | Path, *, or_running: bool = False) -> Run:
 def _place(run: Run, folder: Path) -> Run:
     """Return the place in a folder of a run."""
     name = folder.name
-    return replace(run, folder=folder, place=int(name) if name.isdecimal() else name)
+    return replace(run, folder=folder, place=int(name) if name.isdecimal() else name, _whole=run)
 
 
 def _chosen(cameras: PosedCameras, rows: npt.NDArray[np.int64]) -> PosedCameras:

@@ -9,7 +9,8 @@ from typing import Any
 import numpy as np
 
 from pipeline.api import Run
-from pipeline.contract import Objects
+from pipeline.contract import Array, Objects
+from pipeline.contract.places import absences
 from pipeline.errors import UsageError
 from pipeline.search import Moment, Question, search
 from pipeline.search.pictures import picture_at, picture_times
@@ -19,6 +20,8 @@ __all__ = ["RunEvidence", "evidence"]
 
 MOST_EVENTS = 120
 """Number of events that are listed; of more, the longest."""
+MOST_GAPS = 10
+"""Number of absences from a place that are listed."""
 MOST_OBJECTS = 60
 """Number of objects of a place that are listed, the largest first."""
 PICTURE_PX = 640
@@ -74,8 +77,10 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
         what = ", ".join(moment.events) or "matches"
         lines.append(f"[{moment.start_s:.1f}-{moment.end_s:.1f} s] {what}{where}")
         spans.append((moment.start_s, moment.end_s))
-    for place in places_of(run):
-        lines += _way(place)
+    places = places_of(run)
+    posed_s = [place.times_s for place in places]
+    for place in places:
+        lines += _way(place, posed_s)
         if (objects := place.objects) is not None:
             seen_s = [objects.seen_s(row) for row in range(len(objects.label))]
             lines += _listed(objects, seen_s)
@@ -103,18 +108,22 @@ def _duration_s(run: Run) -> float:
     return max(times)
 
 
-def _way(place: Place) -> list[str]:
-    """Describe the path of the camera; nothing if it is not known."""
+def _way(place: Place, posed_s: list[Array]) -> list[str]:
+    """Describe the path of the camera, if it is known, given the keyframe times of all places."""
     cameras = place.cameras
     if cameras is None or cameras.pts_ns is None or len(cameras) < 2:
         return []
     way = cameras.T_world_camera[:, :3, 3]
-    length = float(np.linalg.norm(np.diff(way, axis=0), axis=1).sum())
+    times_s = place.times_s
+    away = absences(times_s, posed_s)
+    length = float(np.linalg.norm(np.diff(way, axis=0), axis=1)[~away].sum())
+    gaps = [f"{times_s[k]:.1f}-{times_s[k + 1]:.1f} s" for k in np.flatnonzero(away)]
+    without = f", except for other places at {', '.join(gaps[:MOST_GAPS])}" if gaps else ""
+    without += " and later" if len(gaps) > MOST_GAPS else ""
     start, end = (", ".join(f"{value:.1f}" for value in way[k]) for k in (0, -1))
     return [
         f"Place {place.run.place}: the camera moved {length:.1f} units from ({start}) to ({end}) "
-        f"between {cameras.pts_ns[0] / 1e9:.1f} and {cameras.pts_ns[-1] / 1e9:.1f} s "
-        "(x right, y down, z ahead)."
+        f"between {times_s[0]:.1f} and {times_s[-1]:.1f} s{without} (x right, y down, z ahead)."
     ]
 
 

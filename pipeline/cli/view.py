@@ -16,7 +16,7 @@ from pipeline.api import open as open_run
 from pipeline.cli.argument_types import whole
 from pipeline.cli.viewer_file import write_viewer_file
 from pipeline.contract import Context, Event, Serving, Warn
-from pipeline.contract.places import EARLIER, JOINED, run_of_place
+from pipeline.contract.places import EARLIER, JOINED, other_places_note, run_of_place
 from pipeline.contract.recording import newest_part
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
@@ -102,6 +102,8 @@ def _view(options: argparse.Namespace, console: Console) -> int:
         if not any((options.folder / name).is_file() for name in ("points.ply", "splats.ply")):
             raise UsageError(f"{options.folder} has no place yet; --web shows it when there is one")
         hear(Warn(text="the run is not finished; this is its present state, and --web follows it"))
+    if note := other_places_note(options.folder):
+        hear(Warn(text=note))
     look = {"cloud": options.cloud}
     if options.turntable is not None:
         write_viewer_file("turntable", look, options.folder, options.turntable, console)
@@ -111,9 +113,6 @@ def _view(options: argparse.Namespace, console: Console) -> int:
         find_viewer("open3d")(config, Context(report=hear)).show(options.folder, options.screenshot)
         return 0
     run = open_run(options.folder)
-    if len(run.places) > 1:
-        others = ", ".join(str(place.folder) for place in run.places[1:])
-        hear(Warn(text=f"this is the largest of {len(run.places)} places; the others: {others}"))
     shown = run.view(options.screenshot, cloud=options.cloud, report=hear)
     if shown is None:
         return 0

@@ -7,14 +7,18 @@ of the budget and messages. A stage only ever sees one place.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from pipeline.contract.events import Artifact, Event, Loss, Metric, Progress, Serving, Warn
-from pipeline.contract.messages import DepthMaps, Message, Points, Splats, Views
+from pipeline.contract.messages import Array, DepthMaps, Message, Points, Splats, Views
 from pipeline.contract.stage import Context
+from pipeline.contract.wall_clock import FACTS
 
 __all__ = [
     "DROPPED",
@@ -25,12 +29,14 @@ __all__ = [
     "SPLAT_FILES",
     "SURFACE_FILES",
     "Places",
+    "absences",
     "by_type",
     "context_of_place",
     "earlier_places",
     "folder_of_place",
     "further_places",
     "keeps_beginning",
+    "other_places_note",
     "run_of_place",
 ]
 
@@ -56,6 +62,8 @@ SPLAT_FILES = "splats.ply", "splats.spz", "splats.splat", "splats.compressed.ply
 DROPPED = "dropped_keyframes_count"
 """Metric of the step `keyframe`: number of old keyframes that its last message no longer holds."""
 
+BRIEF_S = 1.5
+"""Time between two keyframes of a place up to which the camera has stayed in it."""
 BEGINNING = 8
 """Number of first keyframes of a place of which thinning leaves at least one."""
 
@@ -113,14 +121,54 @@ def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: i
     return not set(first).isdisjoint(now) and first[0] >= dropped_before
 
 
+def absences(times_s: Array, elsewhere_s: Iterable[Array]) -> Array:
+    """Return between which keyframes of a place the source shows another one, bool [K - 1].
+
+    Args:
+        times_s: Times of its keyframes, [K], ascending.
+        elsewhere_s: Those of each other place. One that shares keyframes with this place does not
+            count: it is another stretch of the same way, and may have more keyframes in between.
+    """
+    apart = (one for one in elsewhere_s if not np.isin(one, times_s).any())
+    others = np.sort(np.concatenate([np.zeros(0), *apart]))
+    first = np.searchsorted(others, times_s[:-1], side="right")
+    return (np.searchsorted(others, times_s[1:]) > first) & (np.diff(times_s) > BRIEF_S)
+
+
 def further_places(folder: Path) -> list[Path]:
-    """Return the folders of the finished places of a run, except the first."""
-    return _numbered(folder, "")
+    """Return the folders of the finished places of a run, except the first.
+
+    A resumed run keeps what `reel3d export` had added, also of places that it no longer has.
+    """
+    places = _numbered(folder, "")
+    added = {path.parts[:3] for path in (_exported(folder) if places else ())}
+
+    def is_left_over(place: Path) -> bool:
+        held = {path.relative_to(folder).parts for path in place.glob("*")}
+        return bool(held) and held <= added
+
+    return [place for place in places if not is_left_over(place)]
+
+
+def other_places_note(folder: Path) -> str:
+    """Return the line that names the further places of a run; empty if there are none."""
+    others = [str(place) for place in further_places(folder)]
+    if not others:
+        return ""
+    return f"this is the largest of {len(others) + 1} places; the others: {', '.join(others)}"
 
 
 def earlier_places(folder: Path) -> list[Path]:
     """Return the folders of the places that the camera of a run has left."""
     return _numbered(folder, EARLIER)
+
+
+def _exported(folder: Path) -> list[Path]:
+    try:
+        facts = json.loads((folder / FACTS).read_text(encoding="utf-8"))
+        return [Path(path) for path in facts["exported"]]
+    except (OSError, ValueError, TypeError, KeyError):
+        return []
 
 
 def _numbered(folder: Path, prefix: str) -> list[Path]:

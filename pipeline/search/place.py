@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from functools import cached_property
+from collections.abc import Callable
+from functools import cache, cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -14,7 +15,7 @@ from pipeline.contract.read_back import read_back
 from pipeline.errors import Reel3dError
 from pipeline.search.things import Sighting
 
-__all__ = ["Place", "places_of"]
+__all__ = ["Place", "by_nearness", "places_of"]
 
 AROUND = 0.008
 """Distance from the pixel up to which points count, as a share of the image's width."""
@@ -31,8 +32,10 @@ Vector = npt.NDArray[np.float64]
 class Place:
     """One place of a run, read when it is needed."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, cuts_s: Callable[[], Vector]) -> None:
+        """Take the place, and what returns the times between the shots of its run, ascending, s."""
         self.run = run
+        self._cuts_s = cuts_s
         # The cloud as the last frame shows it: several matches of a frame follow one another.
         self._frame_s = float("nan")
         self._column, self._row, self._depth = np.zeros((3, 0), np.float32)
@@ -45,6 +48,12 @@ class Place:
         except Reel3dError:
             return None
         return cameras if len(cameras) and cameras.pts_ns is not None else None
+
+    @cached_property
+    def times_s(self) -> Vector:
+        """Times of the posed keyframes, [K] s."""
+        cameras = self.cameras
+        return np.zeros(0) if cameras is None or cameras.pts_ns is None else cameras.pts_ns / 1e9
 
     @property
     def objects(self) -> Objects | None:
@@ -66,12 +75,14 @@ class Place:
 
     def nearest(self, at_s: float) -> int | None:
         """Return the row of the posed keyframe nearest to a time; None if all are too far away."""
-        cameras = self.cameras
-        if cameras is None or cameras.pts_ns is None:
-            return None
-        apart_s = np.abs(cameras.pts_ns / 1e9 - at_s)
-        row = int(np.argmin(apart_s))
-        return row if apart_s[row] <= FARTHEST_S else None
+        apart_s = self.apart_s(at_s)
+        return int(np.argmin(apart_s)) if apart_s.min(initial=np.inf) <= FARTHEST_S else None
+
+    def apart_s(self, at_s: float) -> Vector:
+        """Return how far each posed keyframe is from a time, [K] s; infinite in other shots."""
+        times, cuts_s = self.times_s, self._cuts_s()
+        same_shot = np.searchsorted(cuts_s, times) == np.searchsorted(cuts_s, at_s)
+        return np.where(same_shot, np.abs(times - at_s), np.inf)
 
     def pose_at(self, at_s: float) -> Vector | None:
         """Return the pose [4, 4] of the camera at a time, between two keyframes.
@@ -82,13 +93,13 @@ class Place:
         from scipy.spatial.transform import Rotation, Slerp
 
         nearest, cameras = self.nearest(at_s), self.cameras
-        if nearest is None or cameras is None or cameras.pts_ns is None:
+        if nearest is None or cameras is None:
             return None
-        times: Vector = cameras.pts_ns / 1e9
+        times = self.times_s
         after = int(np.searchsorted(times, at_s))
         low, high = max(after - 1, 0), min(after, len(times) - 1)
         T: Vector = cameras.T_world_camera[nearest].copy()
-        if low < high and times[high] - times[low] <= 2 * FARTHEST_S:
+        if low < high and self.apart_s(at_s)[[low, high]].sum() <= 2 * FARTHEST_S:
             share = float((at_s - times[low]) / (times[high] - times[low]))
             ends = cameras.T_world_camera[[low, high]]
             turn: Any = Slerp([0.0, 1.0], Rotation.from_matrix(ends[:, :3, :3]))
@@ -149,4 +160,21 @@ class Place:
 
 def places_of(run: Run) -> list[Place]:
     """Return all places of a run: the finished ones, then those that a camera has left."""
-    return [Place(place) for place in (*run.places, *run.earlier_places)]
+    cuts_s = cache(partial(_cuts_s, run))
+    return [Place(place, cuts_s) for place in (*run.places, *run.earlier_places)]
+
+
+def by_nearness(places: list[Place], at_s: float) -> list[Place]:
+    """Sort places by how near to a time their nearest keyframe is."""
+    return sorted(places, key=lambda place: place.apart_s(at_s).min(initial=np.inf))
+
+
+def _cuts_s(run: Run) -> Vector:
+    """Return the times halfway between the shots; none if the run has no table of its frames."""
+    try:
+        table: Any = run.frames
+    except Reel3dError:
+        return np.zeros(0)
+    times, shots = (np.asarray(table[name]) for name in ("pts_s", "shot"))
+    last = np.flatnonzero(np.diff(shots))
+    return (times[last] + times[last + 1]) / 2

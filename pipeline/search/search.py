@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 
 import numpy as np
@@ -22,7 +22,7 @@ from pipeline.search.encoders import Encoders, Question
 from pipeline.search.events import Happening, happenings, matching
 from pipeline.search.library import FILE, SCANNED, Index, encoder_of
 from pipeline.search.moments import Match, Moment, moments, rank
-from pipeline.search.place import Place, places_of
+from pipeline.search.place import Place, by_nearness, places_of
 from pipeline.search.things import things
 from pipeline.storage import RunFolder
 
@@ -113,7 +113,8 @@ def search(
             )
             answer.moments.sort(key=rank)
             del answer.moments[limit:]
-        answer.moments = [_with_view(moment) for moment in answer.moments]
+        places_in = lru_cache(maxsize=2)(_places_in)
+        answer.moments = [_with_view(moment, places_in) for moment in answer.moments]
     answer.notes = [*dict.fromkeys(answer.notes), *so_far(unfinished)]
     return answer
 
@@ -297,7 +298,8 @@ def _by_sight(
         left, top, right, bottom = rows.box[part].tolist()
         box = left, top, right, bottom
         if row in located and np.isfinite(rows.point[part]).all():
-            looks = ((p, p.look(frame, at_s, rows.point[part], box)) for p in places)
+            nearest = by_nearness(places, at_s)
+            looks = ((p, p.look(frame, at_s, rows.point[part], box)) for p in nearest)
             place, sighting = next(((p, s) for p, s in looks if s is not None), (places[0], None))
             number = place.run.place
         end_s = float(rows.end_ns[row]) / 1e9
@@ -402,7 +404,7 @@ class TrackedObjects:
         order, numbers = self._by_track
         rows = order[np.searchsorted(numbers, track) : np.searchsorted(numbers, track, "right")]
         rows = rows[:: max(1, len(rows) // MOST_BOXES)]
-        for place in self._places:
+        for place in by_nearness(self._places, moment.frame_s):
             if place.cameras is None:
                 continue
             size = np.array([place.cameras.width, place.cameras.height] * 2)
@@ -419,6 +421,9 @@ class TrackedObjects:
             if found and 2 * len(found[0].rows) > len(known):
                 x, y, z = found[0].position.tolist()
                 return replace(moment, place=place.run.place, position=(x, y, z))
+            if known:
+                # It moves there; another place only has poses for its first or last moments.
+                break
         return moment
 
 
@@ -464,17 +469,19 @@ class _Events:
         return True
 
 
-def _with_view(moment: Moment) -> Moment:
-    """Add the pose and a picture of the best frame."""
+def _places_in(folder: Path) -> list[Place]:
     try:
-        run = open_run(moment.run, or_running=True)
+        return places_of(open_run(folder, or_running=True))
     except UsageError:
         # It has failed or was deleted since it was searched.
-        return moment
-    for place in places_of(run):
+        return []
+
+
+def _with_view(moment: Moment, places_in: Callable[[Path], list[Place]] = _places_in) -> Moment:
+    """Add the pose and a picture of the best frame."""
+    places = [one for one in places_in(moment.run) if moment.place in (None, one.run.place)]
+    for place in by_nearness(places, moment.frame_s):
         name = place.run.place
-        if moment.place not in (None, name):
-            continue
         k, cameras = place.nearest(moment.frame_s), place.cameras
         if k is not None and cameras is not None:
             picture = Path(folder_of_place(name), cameras.names[k]).as_posix()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +109,23 @@ class RunCameras:
         low, high = self.index[after - 1], self.index[after]
         return after > 0 and not any(low < shot <= high for shot in self.shots)
 
+    def distance(self, frame: int) -> tuple[bool, int]:
+        """Return whether a cut lies between a frame and all keyframes, and the frames to the next.
+
+        Such pairs sort from near to far.
+        """
+        row = self._nearest_row(frame)
+        return bool(self._beyond_cut(frame)[row]), abs(int(self.index[row]) - frame)
+
+    def _beyond_cut(self, frame: int) -> npt.NDArray[np.bool_]:
+        """Return for each keyframe whether it is of another shot than a frame."""
+        shot = np.searchsorted(self.shots, [frame, *self.index], side="right")
+        return shot[1:] != shot[0]
+
+    def _nearest_row(self, frame: int) -> int:
+        """Return the row of the nearest keyframe, of the same shot if there is one."""
+        return int(np.lexsort((np.abs(self.index - frame), self._beyond_cut(frame)))[0])
+
     def at(self, frame: int) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float64], str]:
         """Return pose, intrinsics and, unless it is a posed keyframe, how they were derived.
 
@@ -131,7 +149,7 @@ class RunCameras:
         low, high = int(self.index[before]), int(self.index[after])
         share = (frame - low) / (high - low)
         if not self.covers(frame):
-            return self._nearest(frame, after if share > 0.5 else before, "a cut is near")
+            return self._nearest(frame, self._nearest_row(frame), "a cut is near")
         T = between(self.T_world_camera[before], self.T_world_camera[after], share)
         K = (1 - share) * self.intrinsics[before] + share * self.intrinsics[after]
         return T, K, f"frame {frame} is not a keyframe: pose interpolated from {low} and {high}"
@@ -190,13 +208,19 @@ def _looked_at(path: Path, index: npt.NDArray[np.int64]) -> tuple[tuple[int, int
     if not path.is_file():
         return (first, last), ()
     try:
-        table = pq.read_table(path, columns=["index", "shot"])
-        number = np.asarray(table["index"].to_numpy(zero_copy_only=False), dtype=np.int64)
-        shot = np.asarray(table["shot"].to_numpy(zero_copy_only=False), dtype=np.int64)
+        state = path.stat()
+        ends, shots = _shots(path.absolute(), (state.st_ino, state.st_mtime_ns, state.st_size))
     except (OSError, pa.ArrowException, KeyError, ValueError) as error:
         raise UsageError(f"{path} cannot be read: {error}") from error
-    if len(number) == 0:
-        return (first, last), ()
-    begins = number[1:][np.diff(shot) != 0]
-    frames = (min(first, int(number.min())), max(last, int(number.max())))
-    return frames, tuple(begins.tolist())
+    return (min([first, *ends]), max([last, *ends])), shots
+
+
+@lru_cache(maxsize=1)
+def _shots(path: Path, state: tuple[int, ...]) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the ends of a frame table and its cuts; all places of a run read the same one."""
+    del state
+    table = pq.read_table(path, columns=["index", "shot"])
+    number = np.asarray(table["index"].to_numpy(zero_copy_only=False), dtype=np.int64)
+    shot = np.asarray(table["shot"].to_numpy(zero_copy_only=False), dtype=np.int64)
+    ends = (int(number.min()), int(number.max())) if len(number) else ()
+    return ends, tuple(number[1:][np.diff(shot) != 0].tolist())

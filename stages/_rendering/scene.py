@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -11,11 +12,21 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from pipeline.contract.places import PLACES
 from pipeline.errors import UsageError
 from stages._formats.ply_reader import Surface, read_ply
 from stages._geometry.transforms import rotation_from_wxyz
 
-__all__ = ["Cameras", "Scene", "microseconds", "read_cameras", "read_scene", "read_trajectory"]
+__all__ = [
+    "Cameras",
+    "Scene",
+    "microseconds",
+    "pose_times",
+    "read_cameras",
+    "read_scene",
+    "read_trajectory",
+    "times_elsewhere",
+]
 
 FILE_BYTES = 64 << 20
 """Largest file that is read; a trajectory of an hour at 30 poses per second has 12 MB."""
@@ -85,6 +96,20 @@ def read_cameras(folder: Path) -> Cameras | None:
     if len(time_s) == 0:
         return None
     return Cameras(time_s, T_world_camera, _field_of(folder / "transforms.json"))
+
+
+def pose_times(place: Path) -> npt.NDArray[np.float64]:
+    """Return the times of the trajectory of a place, s; none if it is missing or damaged."""
+    with suppress(UsageError):
+        if (path := place / "trajectory.tum").is_file():
+            return read_trajectory(path)[0]
+    return np.zeros(0)
+
+
+def times_elsewhere(place: Path, run: Path) -> list[npt.NDArray[np.float64]]:
+    """Return the times of the keyframes of each other place of a run, s."""
+    others = {run, *(run / PLACES).glob("*")} - {place, run / PLACES / "0"}
+    return [pose_times(one) for one in others]
 
 
 def read_trajectory(path: Path) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float64]]:

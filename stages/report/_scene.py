@@ -11,14 +11,14 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract.places import JOINED, earlier_places, further_places
+from pipeline.contract.places import JOINED, absences, earlier_places, further_places
 from pipeline.errors import UsageError, later
 from stages._formats.ply_reader import Surface, read_ply
 from stages._pages.facts import Facts
 from stages._pages.formatting import amount, plural
 from stages._pages.markup import Markup, data_uri, embedded_json, tag
 from stages._rendering.overview import FIELD_OF_VIEW, Overview, frusta, overview, upright
-from stages._rendering.scene import Cameras, Scene, read_scene
+from stages._rendering.scene import Cameras, Scene, read_scene, times_elsewhere
 from stages._rendering.splat_renderer import SplatRenderer
 from stages._rendering.splat_scene import SPLATS, SplatScene, read_splat_scene
 from stages.report._images import jpeg_uri
@@ -137,8 +137,15 @@ def _scene_data(
         }
     if scene.cameras is not None:
         data |= camera_data(facts.folder, scene.cameras)
+        times_s = scene.cameras.time_s.round(3)
+        away = np.flatnonzero(_absences(facts, scene.cameras))
+        data["absences"] = [times_s[[k, k + 1]].tolist() for k in away]
         data["frusta"] = numbers(frusta(scene.cameras, view.radius * 0.04))
     return data
+
+
+def _absences(facts: Facts, cameras: Cameras) -> npt.NDArray[np.bool_]:
+    return absences(cameras.time_s, times_elsewhere(facts.folder, facts.folder))
 
 
 def _splats(facts: Facts) -> SplatScene | None:
@@ -303,7 +310,8 @@ def _map(facts: Facts, scene: Scene, cameras: Cameras) -> Markup:
     layers += _path(to_px(path), cameras, axes)
     unit = _unit_of(facts)
     layers.append(_scale_bar(scale, height, unit))
-    length = float(np.linalg.norm(np.diff(cameras.centers, axis=0), axis=1).sum())
+    steps = np.linalg.norm(np.diff(cameras.centers, axis=0), axis=1)
+    length = float(steps[~_absences(facts, cameras)].sum())
     return tag(
         "figure",
         tag(

@@ -13,19 +13,15 @@ import av
 import numpy as np
 import numpy.typing as npt
 
-from pipeline.contract.places import PLACES
-from pipeline.errors import UsageError
+from pipeline.contract.places import absences
 from stages._rendering.run_cameras import RunCameras
-from stages._rendering.scene import read_trajectory
+from stages._rendering.scene import pose_times, times_elsewhere
 
 __all__ = ["VIDEOS", "RunMoments", "ShownMoment"]
 
 VIDEOS = {"flow": "flow.mp4", "depth": "depth.mp4"}
 """Previews by name."""
-TRAJECTORY = "trajectory.tum"
 LONGEST_LINE = 1 << 16
-AROUND_S = 2.0
-"""How much nearer in time a keyframe of another place must be for the camera to have been there."""
 
 
 @dataclass(frozen=True)
@@ -47,8 +43,7 @@ class RunMoments:
         """Read what is small of a run and of one of its places; videos are read at each call."""
         self._place = place
         self._videos = {"flow": folder / VIDEOS["flow"], "depth": place / VIDEOS["depth"]}
-        others = (one for one in (folder, *(folder / PLACES).glob("*")) if one != place)
-        self._elsewhere = np.concatenate([np.zeros(0), *map(_pose_times, others)])
+        self._elsewhere = times_elsewhere(place, folder)
         """Times of the keyframes of the other places."""
         self._events: list[tuple[float, float, str]] = []
         path = folder / "events.jsonl"
@@ -66,8 +61,11 @@ class RunMoments:
     def at(self, time_s: float, cameras: RunCameras | None) -> ShownMoment:
         """Return what is known of a time."""
         times = self._times(cameras)
-        own_s, other_s = (np.abs(t - time_s).min(initial=np.inf) for t in (times, self._elsewhere))
-        there = not len(times) or own_s <= other_s + AROUND_S
+        own_s, *other_s = (
+            np.abs(t - time_s).min(initial=np.inf) for t in (times, *self._elsewhere)
+        )
+        stays = ~absences(times, self._elsewhere) & (times[:-1] <= time_s) & (time_s <= times[1:])
+        there = not len(times) or own_s <= min(other_s, default=np.inf) or stays.any()
         nearest = int(np.abs(times - time_s).argmin()) if there and len(times) else None
         pictures: dict[str, npt.NDArray[np.uint8]] = {}
         for name, path in self._videos.items():
@@ -79,16 +77,8 @@ class RunMoments:
 
     def _times(self, cameras: RunCameras | None) -> npt.NDArray[np.float64]:
         """Return the times of the posed keyframes; none if the files do not fit together."""
-        times = _pose_times(self._place)
+        times = pose_times(self._place)
         return times if cameras is not None and len(times) == len(cameras.index) else np.zeros(0)
-
-
-def _pose_times(place: Path) -> npt.NDArray[np.float64]:
-    """Return the times of a trajectory; none if it is missing or damaged, as the scene reports."""
-    with suppress(UsageError):
-        if (place / TRAJECTORY).is_file():
-            return read_trajectory(place / TRAJECTORY)[0]
-    return np.zeros(0)
 
 
 def _frame_at(path: Path, time_s: float) -> npt.NDArray[np.uint8] | None:

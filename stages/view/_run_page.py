@@ -4,10 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import numpy as np
 import viser
 
-from pipeline.contract.places import EARLIER, JOINED, PLACES, run_of_place
+from pipeline.contract.places import (
+    EARLIER,
+    JOINED,
+    PLACES,
+    earlier_places,
+    further_places,
+    run_of_place,
+)
 from pipeline.contract.recording import NEWEST, newest_part
+from stages._rendering.scene import pose_times
 from stages.view._run_panel import MAIN, MANIFEST, RunPanel
 from stages.view._run_scene import RunScene
 
@@ -77,7 +86,8 @@ class RunPage:
         self.compared = None
         compared = None
         if self._compare is not None:
-            self.compared = RunScene(self._server, self._compare, **self._most, beside=self.scene)
+            same = _same_place(self._compare, place)
+            self.compared = RunScene(self._server, same, **self._most, beside=self.scene)
             compared = self._compare.resolve().name, self.compared
         self.panel = RunPanel(
             self._server,
@@ -92,3 +102,20 @@ class RunPage:
     def choose(self, place: str) -> None:
         """Show another place with the next update."""
         self._place = place
+
+
+def _same_place(run: Path, place: Path) -> Path:
+    """Return the place of another run that shares most keyframes with one; else its first.
+
+    An earlier place is not refined, so for a finished one it is only the second choice.
+    """
+    if place.name == JOINED and (run / JOINED).is_dir():
+        return run / JOINED
+    times_s = pose_times(place)
+
+    def rank(one: Path) -> tuple[bool, bool, int]:
+        shared = int(np.isin(pose_times(one), times_s).sum())
+        alike = one.name.startswith(EARLIER) == place.name.startswith(EARLIER)
+        return shared > 0, shared > 0 and alike, shared
+
+    return max((run, *further_places(run), *earlier_places(run)), key=rank)

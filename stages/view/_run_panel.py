@@ -130,7 +130,7 @@ class RunPanel:
         lines = [
             self._folder.name if self._folder.name != self._title else "",
             *(self._run_state(), self._tracking_state(), self._load_state()),
-            *self._scene.problems.values(),
+            *(text for scene in self._scenes.values() for text in scene.problems.values()),
         ]
         others = (*further_places(self._folder), *earlier_places(self._folder))
         places = (MAIN, *(path.name for path in others))

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from pipeline.atomic import replacing
 from pipeline.contract import Options, Splats, Viewer
-from pipeline.contract.places import earlier_places, further_places
+from pipeline.contract.places import earlier_places, further_places, other_places_note
 from pipeline.contract.recording import newest_part
 from pipeline.errors import UsageError, did_you_mean
 from stages._rendering.camera_path import (
@@ -118,17 +118,25 @@ class Model(Viewer[Config]):
         return PanoramaRenderer(scene, size, threads=threads)
 
     def _place(self, source: Path) -> Path:
-        """Return the folder of the place that shows the wanted frame; else `source`."""
+        """Return the folder of the place that is nearest to the wanted frame; else `source`."""
         frame, others = self.config.at, [*further_places(source), *earlier_places(source)]
         if frame is None or not others:
+            if note := other_places_note(source):
+                self.warn(note)
             return source
-        for place in (source, *others):
-            whole = (place / SPLATS).is_file() and (place / "transforms.json").is_file()
-            if whole and RunCameras.read(place).covers(frame):
-                if place != source:
-                    self.warn(f"frame {frame} shows another place: rendering {place}")
-                return place
-        return source
+        distances: dict[Path, tuple[bool, int]] = {}
+        for one in (source, *others):
+            if (one / SPLATS).is_file() and (one / "transforms.json").is_file():
+                try:
+                    distances[one] = RunCameras.read(one).distance(frame)
+                except UsageError as error:
+                    if one == source:
+                        raise
+                    self.warn(f"{one} is left out: {error}")
+        place = min(distances, key=distances.__getitem__, default=source)
+        if place != source:
+            self.warn(f"frame {frame} shows another place: rendering {place}")
+        return place
 
     def _read(self, source: Path) -> tuple[Splats, RunCameras | None]:
         if not source.exists():

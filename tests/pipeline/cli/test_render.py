@@ -401,3 +401,32 @@ def test_a_run_without_splats_or_cameras(run_folder, tmp_path, capsys):
     assert main(["render", str(tmp_path / "none"), str(tmp_path / "a.mp4")]) == 2
     why = f"there is no run folder or .ply file {tmp_path / 'none'}"
     assert capsys.readouterr().err.strip() == f"reel3d: {why}"
+
+
+def test_a_frame_before_a_cut_is_drawn_in_the_place_of_its_shot(run_folder, tmp_path, capsys):
+    _, views, splats = room()
+    folder, out, cut = tmp_path / "run", tmp_path / "a.png", int(views.index[-1]) + 5
+    shutil.copytree(run_folder, folder / "places" / "1").joinpath("frames.parquet").unlink()
+    later = replace(views, index=views.index + cut, pts_ns=views.pts_ns + 10**10)
+    for model in ("transforms", "splats"):
+        results.export(model, folder, [(later, splats)])
+    index = np.arange(2 * cut)
+    pq.write_table(pa.table({"index": index, "shot": index // cut}), folder / "frames.parquet")
+    assert main(["render", str(folder), "--at", str(cut - 1), str(out)]) == 0
+    assert f"using that of frame {cut - 5}" in " ".join(capsys.readouterr().err.split())
+    assert main(["render", str(folder), str(out)]) == 0
+    assert "this is the largest of 2 places" in capsys.readouterr().err
+
+
+def test_a_cutaway_that_is_no_shot_is_drawn_in_its_own_place(tmp_path, capsys):
+    _, views, splats = room()
+    folder, second = tmp_path / "run", tmp_path / "run" / "places" / "1"
+    back = views.index + 200 * (views.index > 12)
+    for place, index in ((folder, back), (second, views.index + 100)):
+        for model in ("transforms", "splats"):
+            results.export(model, place, [(replace(views, index=index), splats)])
+    assert main(["render", str(folder), "--at", "120", str(tmp_path / "a.png")]) == 0
+    assert "frame 120 shows another place" in capsys.readouterr().err
+    (second / "transforms.json").write_text("{")
+    assert main(["render", str(folder), "--at", "6", str(tmp_path / "a.png")]) == 0
+    assert "is left out" in " ".join(capsys.readouterr().err.split())

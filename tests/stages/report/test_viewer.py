@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
 import json
 import shutil
@@ -17,6 +18,7 @@ from stages._formats.gaussian_encoding import take
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._gaussians.draw import draw
 from stages._geometry.transforms import scale_intrinsics
+from stages._pages.formatting import amount
 from stages._rendering.path_file import read_path_file
 from stages._rendering.run_cameras import RunCameras
 from stages.report._layers import thinned_splats
@@ -390,3 +392,25 @@ def test_the_page_is_made_in_seconds(page: Path) -> None:
     began = time.process_time()
     written(page.parent)
     assert time.process_time() - began < 10
+
+
+@pytest.mark.slow
+@pytest.mark.browser
+def test_a_moment_in_another_place_has_no_view(chromium: Chromium, tmp_path: Path) -> None:
+    _, views, splats = splatted.room()
+    returned = np.arange(len(views.index)) >= 3
+    away = dataclasses.replace(views, pts_ns=views.pts_ns + 20 * 10**9 * returned)
+    other = dataclasses.replace(views, pts_ns=views.pts_ns + 8 * 10**9)
+    for model in ("transforms", "trajectory", "splats"):
+        results.export(model, tmp_path, [(away, splats)])
+    results.export("trajectory", tmp_path / "places" / "1", [(other, splats)])
+    tab = chromium.open(written(tmp_path), WINDOW)
+    tab.wait(LIVE)
+    steps = np.linalg.norm(np.diff(views.T_world_camera[:, :3, 3], axis=0), axis=1)
+    caption = tab.run("document.querySelector('.map figcaption').textContent")
+    assert f"from above: {amount(steps.sum() - steps[2])} " in caption
+    for time_s, shown_s in ((10, 0), (21, 21)):
+        fly_to(tab, time_s)
+        shown = float(tab.run("document.getElementById('view-moment').value"))
+        assert shown == pytest.approx(shown_s, abs=0.1)
+    tab.close()

@@ -378,3 +378,20 @@ def test_places_times_and_another_run_can_be_chosen(server, run_folder, tmp_path
     assert page.panel.moment(float(later.pts_ns[3] / 1e9)).camera == 3
     assert page.panel.moment(float(views.pts_ns[3] / 1e9)).camera is None
     assert page.panel.moment(100.0).camera == 5, "it rests there"
+
+
+def test_a_cutaway_is_another_place_also_in_a_compared_run(server, run_folder):
+    second, cloud = run_folder / "places" / "1", results.points()
+    second.mkdir(parents=True)
+    for folder, tenths in ((run_folder, (0, 1, 2, 30, 31, 32)), (second, range(10, 22, 2))):
+        for model in ("points", "trajectory", "transforms"):
+            index = np.array(tenths)
+            replace(folder, model, results.views(index=index, pts_ns=index * 10**8), cloud)
+    (run_folder / "manifest.json").write_text('{"exit_code": 0}')
+    page = RunPage(server, run_folder, most_points=10**6, most_splats=1000, compare=run_folder)
+    page.update()
+    assert [page.panel.moment(at_s).camera for at_s in (0.3, 1.5, 2.9)] == [2, None, 3]
+    page.choose("1")
+    page.update()
+    assert page.compared is not None
+    assert page.compared.folder == second

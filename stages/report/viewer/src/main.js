@@ -212,7 +212,7 @@ const start = async (device) => {
     view.take(path.at(Number(moment.value)));
   });
   const go = (time) => {
-    if (path.poses.length === 0 || !(time >= path.start - 1 && time <= path.end + 1)) return;
+    if (!path.covers(time, 1)) return;
     touched();
     moment.value = time;
     view.fly(path.at(time), performance.now());

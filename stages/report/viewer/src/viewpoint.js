@@ -26,6 +26,7 @@ export class Path {
   constructor(scene) {
     this.times = scene.times ?? [];
     this.half = scene.half?.[1];
+    this.absences = scene.absences ?? [];
     this.poses = this.times.map((_, i) => pose(
       new Vec3(scene.path.slice(3 * i, 3 * i + 3)), new Quat(scene.rotations.slice(4 * i, 4 * i + 4)),
       this.half));
@@ -34,12 +35,19 @@ export class Path {
   get start() { return this.times[0]; }
   get end() { return this.times[this.times.length - 1]; }
 
-  /** Returns the pose at a time, between those of the nearest two cameras. */
+  /** Returns whether the film shows this place at a time, or within a margin of it. */
+  covers(time, margin) {
+    return time >= this.start - margin && time <= this.end + margin
+      && !this.absences.some(([left, back]) => time > left + margin && time < back - margin);
+  }
+
+  /** Returns the pose at a time, between those of the nearest two cameras, but not across a cut. */
   at(time) {
     const after = this.times.findIndex((t) => t >= time);
     if (after <= 0) return this.poses[after === 0 ? 0 : this.poses.length - 1];
     const [a, b] = [this.times[after - 1], this.times[after]];
-    return between(this.poses[after - 1], this.poses[after], (time - a) / (b - a));
+    const share = (time - a) / (b - a);
+    return between(this.poses[after - 1], this.poses[after], this.covers(time, 0) ? share : Math.round(share));
   }
 }
 
