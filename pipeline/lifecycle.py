@@ -20,12 +20,11 @@ import yaml
 from pipeline.chain import NAMES, Chain, wire
 from pipeline.config import RunConfig
 from pipeline.contract import Loss, Probe, RunSummary, Source
-from pipeline.contract.places import PLACES
 from pipeline.errors import OutputError, Reel3dError, SourceError, UsageError
 from pipeline.local import LocalRunner
 from pipeline.sources import cache as fetch
 from pipeline.storage import PlannedStage, RunFolder, fingerprint
-from pipeline.storage.plan import growth_keys, plan
+from pipeline.storage.plan import growth_keys, plan, stream_keys
 from pipeline.telemetry import Meter, ProgressListener, peak_memory_bytes
 from pipeline.version import version
 from pipeline.weights import licenses, sha256_of
@@ -34,6 +33,7 @@ __all__ = [
     "PreparedRun",
     "RunResult",
     "build_manifest",
+    "check_devices",
     "finalize",
     "live_tables",
     "prepare",
@@ -99,6 +99,11 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
     began = time.perf_counter()
     chain = wire(config.choices)
     for link in (*chain.head, *chain.body):
+        if config.live and link.stage.needs_given:
+            raise UsageError(
+                f"{link.name} needs {link.stage.needs_given} from the source, and a camera only "
+                f"gives images; choose another {link.step}.model"
+            )
         # Unavailable weights are reported before anything runs.
         stage = link.stage(link.choice.options)
         for weights in stage.weights:
@@ -130,7 +135,8 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
         else:
             _warn_of_exports(folder)
             facts = {"source": source_hash, "shown": source.shown}
-            folder.write_facts({**folder.facts(), **facts, "growth": growth_keys(planned_stages)})
+            keys = {"growth": growth_keys(planned_stages), "stream": stream_keys(planned_stages)}
+            folder.write_facts({**folder.facts(), **facts, **keys})
             folder.begin(yaml.safe_dump(tree, sort_keys=False, allow_unicode=True))
     except BaseException:
         folder.close()
@@ -159,6 +165,7 @@ def release(prepared: PreparedRun, error: BaseException | None = None) -> None:
 def build_manifest(prepared: PreparedRun, probe: Probe | None, peak_bytes: int) -> dict[str, Any]:
     """Write the tables after all stages have ended; return the manifest without the report."""
     folder, planned_stages, source = prepared.folder, prepared.planned_stages, prepared.source
+    folder.check_in_place()
     probed = probe.as_dict() if probe else folder.facts().get("probe", {})
     facts = {"probe": probed, "source": prepared.source_hash, "shown": source.shown}
     written = {path for planned in planned_stages for path in planned.meter.artifacts}
@@ -178,7 +185,7 @@ def build_manifest(prepared: PreparedRun, probe: Probe | None, peak_bytes: int) 
         "left_out": prepared.chain.left_out,
         "artifacts": [a for planned in planned_stages for a in _artifacts(planned, folder)],
     }
-    manifest["artifacts"] += _first_place(folder, manifest["artifacts"])
+    manifest["artifacts"] += folder.link_first_place(manifest["artifacts"])
     manifest["exit_code"] = 4 if any(stage["losses"] for stage in stages) else 0
     _write_tables(folder, planned_stages)
     manifest["artifacts"] += [
@@ -214,6 +221,7 @@ def finalize(
         if report.losses:
             manifest["exit_code"] = 4
         listener.on_stage_end(link.name, state, report)
+    prepared.folder.check_in_place()
     prepared.folder.complete(manifest)
     if prepared.config.live:
         # A stage that has lost a clip keeps these for a resume, which cannot read a camera again.
@@ -237,8 +245,7 @@ def run(
         UsageError: The configuration or the output folder is invalid, or the disk is full.
         SourceError: The source cannot be used; a folder created for it is removed again.
     """
-    if config.live:
-        _check_devices(config)
+    check_devices(config)
     prepared = prepare(source, config, out, resume=resume)
     try:
         if prepared.done is not None:
@@ -261,6 +268,9 @@ def run(
         return finalize(prepared, manifest, report, listener)
     except SourceError as error:
         release(prepared, error)
+        raise
+    except OSError:
+        prepared.folder.check_in_place()
         raise
     finally:
         release(prepared)
@@ -322,27 +332,6 @@ def _artifacts(planned: PlannedStage, folder: RunFolder) -> list[dict[str, Any]]
     return planned.artifacts(folder)
 
 
-def _first_place(folder: RunFolder, artifacts: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Link the files of the largest place into `places/0`, if there are other places."""
-    paths = [Path(artifact["path"]) for artifact in artifacts]
-    others = {Path(*path.parts[2:]) for path in paths if path.parts[0] == PLACES and path.parts[2:]}
-    first = folder.path / PLACES / "0"
-    shutil.rmtree(first, ignore_errors=True)
-    for path in others & set(paths):
-        link = first / path
-        link.parent.mkdir(parents=True, exist_ok=True)
-        try:
-            link.symlink_to(Path(*[".."] * (len(path.parts) + 1)) / path)
-        except OSError as error:
-            shutil.rmtree(first, ignore_errors=True)
-            log.warning(
-                "%s is left out, since no link can be made there (%s); that place is %s itself",
-                *(first, error.strerror, folder.path),
-            )
-            return []
-    return [folder.describe(f"{PLACES}/0", "links to the largest place")] if others else []
-
-
 def _write_tables(
     folder: RunFolder, planned_stages: list[PlannedStage], pending: Iterable[tuple[str, Loss]] = ()
 ) -> None:
@@ -374,6 +363,7 @@ def live_tables(
         while not ended.wait(TABLES_EVERY_S):
             # A full disk is reported by the run itself.
             with suppress(OutputError, OSError):
+                prepared.folder.check_in_place()
                 _write_tables(prepared.folder, prepared.planned_stages, pending())
 
     thread = threading.Thread(target=renew, name="tables", daemon=True)
@@ -419,9 +409,15 @@ def _versions() -> dict[str, str]:
     return versions
 
 
-def _check_devices(config: RunConfig) -> None:
-    """Refuse stages that need a GPU if there is none: a camera cannot be read again."""
-    for link in wire(config.choices).body:
+def check_devices(config: RunConfig) -> None:
+    """Refuse the stages of a camera that need a GPU if this machine has none.
+
+    A file can be resumed with other options, but a camera cannot be read again.
+
+    Raises:
+        UsageError: A stage is set to run on a GPU, and there is none.
+    """
+    for link in wire(config.choices).body if config.live else ():
         if link.stage(link.choice.options).device == "cuda":
             import torch
 

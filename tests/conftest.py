@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -26,6 +27,10 @@ os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
 # Importing torch, transformers and the tests allocates millions of objects that stay: without the
 # collector it takes 11 CPU s in place of 18.
 gc.disable()
+
+# If a script starts the suite with `&`, it ignores Ctrl-C, and so would the commands that it runs.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 LONGEST_FIRST = (

@@ -22,7 +22,7 @@ from pipeline.cluster.stream_run import Outcome, StreamRun
 from pipeline.config import RunConfig
 from pipeline.contract import Event, Source
 from pipeline.errors import SourceError
-from pipeline.lifecycle import PreparedRun, prepare
+from pipeline.lifecycle import PreparedRun, check_devices, prepare
 from pipeline.running_time import running_s
 from pipeline.scheduling import Limits, Scheduler, Worker, WorkerPool
 from pipeline.telemetry import ProgressListener, RunListener, bind
@@ -62,6 +62,9 @@ class ClusterRunner:
         Raises:
             UsageError: An output folder cannot be used, or there is no cluster.
         """
+        if self._address is None:
+            for _, config, _ in wanted:
+                check_devices(config)
         # The decoders are actors here.
         end_unused()
         outcomes: list[Outcome | None] = [None] * len(wanted)

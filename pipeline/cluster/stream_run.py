@@ -6,11 +6,12 @@ import logging
 import shutil
 from collections.abc import Callable, Collection
 from contextlib import ExitStack
-from typing import Any
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec
 
 from pipeline.cluster.status import StatusReporter
 from pipeline.contract import Event, Loss, Probe, Progress
-from pipeline.errors import Reel3dError
+from pipeline.errors import OutputError, Reel3dError
 from pipeline.lifecycle import (
     PreparedRun,
     RunResult,
@@ -49,6 +50,29 @@ Outcome = RunResult | Reel3dError
 RAY_NICENESS = 15
 """Default of Ray's `worker_niceness`."""
 
+P = ParamSpec("P")
+
+
+def _writes(
+    hook: Callable[Concatenate[StreamRun, P], None],
+) -> Callable[Concatenate[StreamRun, P], None]:
+    """Mark a hook that writes to the run folder: if it cannot, only its own stream ends."""
+
+    @wraps(hook)
+    def guarded(run: StreamRun, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        if run.unwritable:
+            return
+        try:
+            try:
+                hook(run, *args, **kwargs)
+            except OSError:
+                run.prepared.folder.check_in_place()
+                raise
+        except OutputError as error:
+            run.give_up(error)
+
+    return guarded
+
 
 class StreamRun(StreamHooks):
     """One source's run."""
@@ -71,6 +95,8 @@ class StreamRun(StreamHooks):
         self._peak_bytes = 0
         self._warned_of_niceness = False
         self._ended: Outcome | None = None
+        self.unwritable = False
+        """Whether writing to the run folder has failed; nothing is recorded after that."""
         self._began: set[str] = set()
         self._manifest: dict[str, Any] = {}
         self._tables = ExitStack()
@@ -130,6 +156,11 @@ class StreamRun(StreamHooks):
         if self._live:
             self._scheduler.end_source(self.dataflow)
 
+    def give_up(self, error: OutputError) -> None:
+        """End the stream, since its run folder cannot be written."""
+        self.unwritable = True
+        self._scheduler.fail_stream(self.dataflow, error)
+
     def leave(self) -> None:
         """Release the run folder."""
         self._tables.close()
@@ -138,6 +169,7 @@ class StreamRun(StreamHooks):
 
     # Hooks ------------------------------------------------------------------------------------
 
+    @_writes
     def on_opened(self, opened: Opened) -> None:
         """Record the probe, and warn of workers whose priority is too low for a camera."""
         if self._live and opened.niceness >= RAY_NICENESS and not self._warned_of_niceness:
@@ -157,9 +189,11 @@ class StreamRun(StreamHooks):
             self._probe = opened.probe
         self._begin_stage(self.prepared.planned_stages[0])
 
+    @_writes
     def on_clip(self, item: WorkItem, result: TaskResult) -> None:
         """Record a new clip."""
         assert item.metadata is not None
+        self.prepared.folder.check_in_place()
         if not self._live:
             self._journal.clip(item.number, item.metadata.values)
         total_s = self._probe.duration_s if self._probe else None
@@ -168,6 +202,7 @@ class StreamRun(StreamHooks):
         self.listener.on_position(position_s, total_s)
         self._peak_bytes = max(self._peak_bytes, result.peak_memory_bytes)
 
+    @_writes
     def on_processed(
         self, stage: StageState, item: WorkItem, seconds: float, loss: Loss | None
     ) -> None:
@@ -176,11 +211,18 @@ class StreamRun(StreamHooks):
             record = ClipRecord(stage.name, stage.planned.key, item.number, seconds, loss)
             self._journal.processed(record)
 
+    def on_timed(self, stage: StageState, item: WorkItem, took_s: float) -> None:
+        """Name a stage that is slower than the camera."""
+        if item.metadata is not None:
+            self._warnings.timed(stage.name, took_s, item.metadata.duration_s)
+
+    @_writes
     def on_skipped(self, stage: StageState, item: WorkItem) -> None:
         """Record that a stage skips a clip."""
         if not self._live:
             self._journal.skipped(stage.planned.key, item.number)
 
+    @_writes
     def on_total(self, count: int) -> None:
         """Record the number of clips."""
         self._warnings.end()
@@ -215,6 +257,7 @@ class StreamRun(StreamHooks):
         running = (stage for stage in self.dataflow.stages if not stage.finalized)
         return [(stage.name, loss) for stage in running for loss in list(stage.lost)]
 
+    @_writes
     def on_finalized(self, stage: StageState) -> None:
         """Record the end of a stage."""
         source = stage.kind == "source"
@@ -232,14 +275,16 @@ class StreamRun(StreamHooks):
     def on_end(self, error: Reel3dError | None) -> None:
         """Start the report, or record why the run cannot be completed."""
         self._tables.close()
-        if error is not None:
-            self._ended = error
-            if self._live and self._scheduler.busy:
-                # The outcomes are returned when the other cameras end, which may take days.
-                log.error(
-                    "%s has stopped; the others continue: %s", self.prepared.source.name, error
-                )
+        if error is None:
+            self._begin_report()
             return
+        self._ended = error
+        if self._live and self._scheduler.busy:
+            # The outcomes are returned when the other cameras end, which may take days.
+            log.error("%s has stopped; the others continue: %s", self.prepared.source.name, error)
+
+    @_writes
+    def _begin_report(self) -> None:
         peak = peak_memory_bytes() + self._peak_bytes
         self._manifest = build_manifest(self.prepared, self._probe, peak)
         link = self.prepared.chain.report
@@ -249,6 +294,7 @@ class StreamRun(StreamHooks):
         task = report_task(self.dataflow.info, PlannedStage(link, ""), self._manifest)
         self._scheduler.submit(task)
 
+    @_writes
     def on_report(self, result: TaskResult) -> None:
         """Complete the run."""
         assert self.prepared.chain.report is not None

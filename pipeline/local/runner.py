@@ -59,12 +59,14 @@ from pipeline.worker import (
     EventLog,
     Failure,
     StageBug,
+    can_roll_back,
     continues,
     judge_source,
     judge_stage,
     no_frames,
     one_line,
     process_once,
+    process_or_roll_back,
     process_places,
 )
 
@@ -289,6 +291,7 @@ class LocalRunner:
                 for frames in self._clips(child, live=decode.link.stage.live):
                     sample.meter.items += len(frames.images) - frames.overlap
                     decode.meter.items = sample.meter.items
+                    self.folder.check_in_place()
                     self._warn_if_behind()
                     yield {Frames: frames}
                     total = self.probe.duration_s if self.probe else None
@@ -491,6 +494,10 @@ class _StageRunner:
                 pause=runner.short_of_time if self._growing and splats else None,
             )
         assert self._stage is not None
+        link = self._planned.link
+        if self._runner.live and can_roll_back(link.stage, link.ports):
+            self._stage, messages = process_or_roll_back(self._stage, link.name, arguments)
+            return iter(messages)
         return iterate(self._stage.process(**arguments))
 
     def _process_places(self, arguments: dict[str, Any]) -> Iterator[Any]:

@@ -139,7 +139,10 @@ class Backend(Protocol):
 
 
 class StreamHooks:
-    """Callbacks for the progress of a stream; by default they do nothing."""
+    """Callbacks for the progress of a stream; by default they do nothing.
+
+    An exception in one ends all streams; `Scheduler.fail_stream` ends only this one.
+    """
 
     def on_opened(self, opened: Opened) -> None:
         """A worker of the stream is up; the decoder's reports its `probe`."""
@@ -157,6 +160,9 @@ class StreamHooks:
         self, stage: StageState, item: WorkItem, seconds: float, loss: Loss | None
     ) -> None:
         """A stateless stage has processed a clip, or any stage has given one up."""
+
+    def on_timed(self, stage: StageState, item: WorkItem, took_s: float) -> None:
+        """A stage has processed an item; `took_s` is divided by the number of its workers."""
 
     def on_skipped(self, stage: StageState, item: WorkItem) -> None:
         """A stage reads nothing of a clip."""

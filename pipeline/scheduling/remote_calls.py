@@ -52,6 +52,7 @@ def request_of(task: Task, location: RunLocation) -> Request:
                 sequence=task.sequence,
                 safe=task.safe,
                 delay_s=task.delay_s,
+                live=task.stream.live,
             )
         case "grow":
             # Every state holds the whole place, so the newest snapshot on disk is enough.

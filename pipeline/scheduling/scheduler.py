@@ -67,6 +67,8 @@ class Scheduler:
         self._next_check = 0.0
         self._unrecoverable: list[Task] = []
         """Lost clips of cameras, which cannot be decoded again."""
+        self._failed: deque[tuple[Stream, Reel3dError]] = deque()
+        """See `fail_stream`."""
 
     # Streams ----------------------------------------------------------------------------------
 
@@ -101,6 +103,10 @@ class Scheduler:
         stream = self._workers.stream_of(dataflow.info)
         stream.ended, stream.end = True, "made"
         self._leave(stream)
+
+    def fail_stream(self, dataflow: Dataflow, error: Reel3dError) -> None:
+        """Stop a stream at the end of this step, so that its hooks can ask for that at any time."""
+        self._failed.append((self._workers.stream_of(dataflow.info), error))
 
     def end_source(self, dataflow: Dataflow) -> None:
         """End a camera: the clips decoded so far become the whole stream.
@@ -176,6 +182,7 @@ class Scheduler:
             self._apply(event)
             self._carry_out()
         self._finalize()
+        self._end_failed()
         self._start_queued()
 
     def _check(self) -> None:
@@ -362,6 +369,9 @@ class Scheduler:
             dataflow.completed(task, outputs)
             if task.item is not None and stage.kind == "clip" and not again:
                 stream.hooks.on_processed(stage, task.item, result.seconds, None)
+            if task.kind == "process" and task.item is not None:
+                took_s = result.seconds / max(1, len(stream.pools[stage.index].workers))
+                stream.hooks.on_timed(stage, task.item, took_s)
             self._admission.learn(stream)
 
     def _clip_done(self, stream: Stream, result: TaskResult, outputs: Outputs) -> None:
@@ -439,6 +449,12 @@ class Scheduler:
             if dataflow.finished and not dataflow.end_reported:
                 dataflow.end_reported = True
                 stream.hooks.on_end(None)
+
+    def _end_failed(self) -> None:
+        while self._failed:
+            stream, error = self._failed.popleft()
+            if not stream.ended:
+                self._end(stream, error)
 
     def _end(self, stream: Stream, error: Reel3dError) -> None:
         """Stop a stream that cannot continue."""

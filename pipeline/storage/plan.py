@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
-from pipeline.contract import Keyframes
+from pipeline.contract import Keyframes, Loss
 from pipeline.contract.places import DROPPED, JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
@@ -22,7 +22,7 @@ from pipeline.storage.run_folder import Entry, RunFolder, remove
 from pipeline.telemetry import Meter
 from pipeline.weights import identity_of
 
-__all__ = ["PlannedStage", "growth_keys", "plan"]
+__all__ = ["PlannedStage", "growth_keys", "plan", "stream_keys"]
 
 Action = Literal["run", "replay", "skip"]
 
@@ -117,6 +117,7 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         planned_stages.append(PlannedStage(link, key, feeders=feeders, grows=grows))
         by_name[link.name] = planned_stages[-1]
     if is_live(folder.path):
+        _give_up_unfinished(planned_stages, folder)
         _protect_recording(planned_stages, folder)
     for name in set(folder.entries) - by_name.keys():
         current = current_name(name)
@@ -172,6 +173,35 @@ def _action(link: Link, entry: Entry | None, needed: set[type]) -> Action:
     return "run"
 
 
+def stream_keys(planned_stages: list[PlannedStage]) -> list[str]:
+    """Return the keys of the stages that come before the reconstruction."""
+    return [p.key for p in planned_stages if p.link.part == 0]
+
+
+def _give_up_unfinished(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
+    """Take stages for lost that had not ended when a camera run was interrupted after its stop.
+
+    Unless their inputs are saved, they need the frames; the place only needs the saved keyframes.
+    """
+    makers = [p for p in planned_stages if Keyframes in p.link.ports.makes]
+    if not (makers and all(folder.done(p.name, p.key) for p in makers)):
+        return
+    began = folder.facts().get("stream", [])
+    ended = set(folder.entries)
+    for planned in planned_stages:
+        # Written again without a lost input, the events would lack what they hold already.
+        lacks = _needs_frames(planned) or any(one.name not in ended for one in planned.feeders)
+        if planned.key in began and planned.name not in ended and lacks:
+            why = "the run was interrupted before its end; what was written may be incomplete"
+            meter = Meter(losses=[Loss(what=planned.makes_shown, why=why)])
+            folder.entries[planned.name] = Entry(planned.key, "not made", meter)
+
+
+def _needs_frames(planned: PlannedStage) -> bool:
+    """Return whether a stage reads the source, or messages that are not saved."""
+    return not (planned.feeders and all(one.link.keeps for one in planned.feeders))
+
+
 def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
     """Refuse work that needs a camera again, or removes places that it has left.
 
@@ -186,7 +216,8 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
     runs = [p for p in reversed(planned_stages) if _action(p.link, done[p.name], needed) == "run"]
     archives = [folder.entries.get(p.name) for p in runs if p.link.stage.archives]
     if runs and runs[-1] is planned_stages[0]:
-        first = min((p for p in reversed(runs) if not done[p.name]), key=lambda p: p.link.part)
+        missing = (p for p in reversed(runs) if not done[p.name])
+        first = min(missing, key=lambda p: (p.link.part, not _needs_frames(p)))
         changed = first.name in folder.entries and folder.entries[first.name].key != first.key
         other = "differs from its config.yaml, or was made by another version of reel3d"
         lack = other if changed else "is missing"

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import logging
 import os
 import re
 import shutil
@@ -40,7 +41,7 @@ from pipeline.atomic import (
     write_text,
 )
 from pipeline.contract import Message, Places, messages
-from pipeline.contract.places import JOINED, run_of_place
+from pipeline.contract.places import JOINED, PLACES, run_of_place
 from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
@@ -48,6 +49,8 @@ from pipeline.storage.locks import is_locked, lock
 from pipeline.telemetry import Meter, meter_from_dict
 
 __all__ = ["Entry", "RunFolder", "clean_name", "fingerprint", "free_folder"]
+
+log = logging.getLogger(__name__)
 
 STATE = ".reel3d"
 """Name of the state folder inside the run folder."""
@@ -165,6 +168,25 @@ class RunFolder:
                 "folder with --out"
             )
         self._held = held
+
+    def check_in_place(self) -> None:
+        """Check that the path still leads to the folder that `create` has locked.
+
+        Raises:
+            OutputError: It does not. Writing would make a new folder that lacks everything so far.
+        """
+        try:
+            if os.path.samestat(os.fstat(self._held.fileno()), (self._state / "lock").stat()):
+                return
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except OSError:
+            # A network drive may come back; if it does not, writing fails.
+            return
+        raise OutputError(
+            f"{self.path} or its {STATE} was deleted or moved during the run; start again with "
+            "another --out, and leave that folder in place until the run has ended"
+        )
 
     def close(self) -> None:
         """Release the folder for other processes."""
@@ -366,11 +388,35 @@ class RunFolder:
         if added := written.keys() - owned:
             facts = self.facts()
             self.write_facts(facts | {"exported": sorted({*facts.get("exported", []), *added})})
+        renewed = {*written, f"{PLACES}/0"}
         manifest["artifacts"] = [
-            *(one for one in manifest["artifacts"] if one["path"] not in written),
+            *(one for one in manifest["artifacts"] if one["path"] not in renewed),
             *(self.describe(path, kind) for path, kind in written.items()),
         ]
+        manifest["artifacts"] += self.link_first_place(manifest["artifacts"])
         self.complete(manifest)
+
+    def link_first_place(self, artifacts: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Link the files of the largest place into `places/0`, if there are other places."""
+        paths = [Path(artifact["path"]) for artifact in artifacts]
+        others = {
+            Path(*path.parts[2:]) for path in paths if path.parts[0] == PLACES and path.parts[2:]
+        }
+        first = self.path / PLACES / "0"
+        shutil.rmtree(first, ignore_errors=True)
+        for path in others & set(paths):
+            link = first / path
+            link.parent.mkdir(parents=True, exist_ok=True)
+            try:
+                link.symlink_to(Path(*[".."] * (len(path.parts) + 1)) / path)
+            except OSError as error:
+                shutil.rmtree(first, ignore_errors=True)
+                log.warning(
+                    "%s is left out, since no link can be made there (%s); that place is %s itself",
+                    *(first, error.strerror, self.path),
+                )
+                return []
+        return [self.describe(f"{PLACES}/0", "links to the largest place")] if others else []
 
     def accept_changes(self, name: str) -> None:
         """Take the files of a stage for its result as they are now, so that a resume keeps them."""

@@ -39,6 +39,7 @@ from pipeline.worker.protocol import (
     StageSpec,
     mark_location,
 )
+from pipeline.worker.rollback import can_roll_back, process_or_roll_back
 from pipeline.worker.serialization import INLINE_BYTES, ForwardedArray, MessageRef, kind_of, slots
 from pipeline.worker.stage_host import StageHost
 
@@ -73,6 +74,7 @@ __all__ = [
     "StageHost",
     "StageSpec",
     "Verdict",
+    "can_roll_back",
     "continues",
     "give_back",
     "judge_source",
@@ -84,6 +86,7 @@ __all__ = [
     "no_frames",
     "one_line",
     "process_once",
+    "process_or_roll_back",
     "process_places",
     "slots",
     "stop_sources",

@@ -63,6 +63,11 @@ class ClipMetadata:
         """Timestamp of the last frame, in seconds."""
         return self.values["pts_ns"][-1] / 1e9
 
+    @property
+    def duration_s(self) -> float:
+        """Time from the first frame to the last, in seconds."""
+        return self.end_s - self.values["pts_ns"][0] / 1e9
+
     def with_pixels(
         self,
         images: Sequence[Array],

@@ -172,6 +172,8 @@ class ProcessItem(_Addressed):
     then its number."""
     delay_s: float = 0.0
     """See `Context.delay_s`."""
+    live: bool = False
+    """Whether the stream is that of a camera."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -63,6 +63,7 @@ from pipeline.worker.protocol import (
     RunLocation,
     StageSpec,
 )
+from pipeline.worker.rollback import can_roll_back, process_or_roll_back
 from pipeline.worker.serialization import ForwardedArray, MessageHeader, pack, unpack
 
 __all__ = ["StageHost"]
@@ -90,6 +91,8 @@ class StageHost:
         self._event_logs: dict[str, EventLog] = {}
         self._growing: set[str] = set()
         """Stages whose last call was about a state of a growing place."""
+        self._rolls_back: set[str] = set()
+        """Stages that `can_roll_back`."""
         self._delay_s = 0.0
         """Of the stream of the last request."""
         self._sequence: dict[str, int] = {}
@@ -125,6 +128,8 @@ class StageHost:
                 stage = find(spec.step, spec.model)(config)
                 self._stages[name], self._specs[name] = stage, spec
                 self._meters[name] = Meter()
+                if can_roll_back(type(stage), ports(type(stage))):
+                    self._rolls_back.add(name)
                 own = replace(
                     context,
                     grows=spec.grows,
@@ -287,6 +292,11 @@ class StageHost:
         self, request: ProcessItem, given: dict[str, Message | Places]
     ) -> Sequence[Message | Places]:
         """Call `process`; several places each get a new stage, unless this one `continues`."""
+        name = request.stage
+        if request.live and name in self._rolls_back:
+            with self._meters[name].timed():
+                self._stages[name], messages = process_or_roll_back(self._stages[name], name, given)
+            return messages
         if not any(isinstance(message, Places) for message in given.values()):
             return self._call(request, lambda stage: stage.process(**given))
         spec, folder = self._specs[request.stage], self._seen(request.location)

@@ -28,6 +28,9 @@ class Config(Options):
 class Model(Stage[Config]):
     """Uses the sensor's depth."""
 
+    version = 2
+    needs_given = "depth"
+
     def process(self, views: Views) -> DepthMaps:
         """Return the sensor's depth in the units of the views, NaN where it has none.
 

@@ -108,8 +108,10 @@ class Model(Stage[Config]):
                 first = min(again, key=lambda other: min(earlier[other]))
                 if not here or min(earlier[first]) < min(here):
                     _bring_back(first, folder)
-            if views.growing or points is not None:
-                for other in again:
+            for other in again:
+                # A finished place whose surface has failed does not replace one that has grown.
+                has_surface = any((other / name).is_file() for name in SURFACE_FILES)
+                if views.growing or points is not None or not has_surface:
                     remove_folder(other)
             self._prune(root)
         if finished is not None:
@@ -181,7 +183,8 @@ class Model(Stage[Config]):
         closed = close_loops(way)
         if closed.warning:
             self.warn(closed.warning)
-        text = f"holds cloud and trajectory of {_span(way)}, from {len(way)} stretches"
+        cloud = "cloud and" if any(one.points is not None for one in way) else "the"
+        text = f"holds {cloud} trajectory of {_span(way)}, from {len(way)} stretches"
         if closed.loop_ns is None:
             return closed.way, f"{text} between which no loop was found"
         early_s, late_s = (ns / 1e9 for ns in closed.loop_ns)

@@ -45,7 +45,12 @@ class Assembler:
     def begin_clip(self, frames: Frames, overlay: Overlay | None) -> None:
         """Take the scale of the source and the latest overlay of the shot from a clip."""
         self._metric, self._baseline_m = frames.metric, frames.baseline_m
-        self._fixed = None if overlay is None else overlay.mask
+        if overlay is None:
+            # There is no such stage, or it has lost this clip.
+            known, size = self._overlays.get(frames.shot), frames.images.shape[1:3]
+            self._fixed = None if known is None else unpacked(known, *size)
+            return
+        self._fixed = overlay.mask
         if self._fixed is None:
             self._overlays.pop(frames.shot, None)
         else:

@@ -75,5 +75,7 @@ class Model(Stage[Config]):
 
     def finish(self) -> Keyframes:
         """Stack the keyframes."""
+        if not self._seen:
+            raise PartNotMade("it has lost every clip")
         self.measure("keyframes_count", len(self._keyframes))
         return self._assembler.keyframes(self._keyframes)

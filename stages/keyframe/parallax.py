@@ -31,6 +31,7 @@ from pipeline.contract import (
     Stage,
 )
 from pipeline.contract.places import DROPPED
+from pipeline.errors import PartNotMade
 from stages._geometry.static_camera import STATIC_SHARE, static_share
 from stages.keyframe._assembly import Assembler
 from stages.keyframe._candidate import CandidateFrame, thinned
@@ -195,6 +196,8 @@ class Model(Stage[Config]):
 
     def finish(self) -> Keyframes:
         """Thin the keyframes, and return them."""
+        if not self._seen:
+            raise PartNotMade("it has lost every clip")
         self._end_shot()
         if self.context.grows:
             self._take_growing(self._limit(self._keyframes[0]))

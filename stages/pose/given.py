@@ -80,6 +80,7 @@ class Model(ColmapStage[Config]):
     """Uses the poses of the source."""
 
     version = 4
+    needs_given = "poses"
 
     def process(self, keyframes: Keyframes) -> Views:
         """Triangulate sparse points between the given poses.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from array import array
+from dataclasses import dataclass
 from typing import Any
 
 import cv2
@@ -66,10 +67,19 @@ class ObjectTrack:
     """Track number from 1, assigned after enough observations; 0 before."""
     object_id: int = 0
     """Number assigned by the model in the current clip; 0 for none."""
-    frames: list[tuple[int, int]] = field(default_factory=list[tuple[int, int]])
-    """Number and time (ns) of each frame in which the object was observed."""
-    boxes: list[Array] = field(default_factory=list[Array])
-    """Its box in each of them."""
+    flat_frames: array[int]
+    flat_boxes: array[float]
+    """Values of `frames` and `boxes`, in a form that is fast to extend and to copy."""
+
+    @property
+    def frames(self) -> Array:
+        """Number and time (ns) of each frame in which the object was observed, int64 [N, 2]."""
+        return np.array(self.flat_frames, np.int64).reshape(-1, 2)
+
+    @property
+    def boxes(self) -> Array:
+        """Its box in each of them, float32 [N, 4] px."""
+        return np.array(self.flat_boxes, np.float32).reshape(-1, 4)
 
     @classmethod
     def begin(cls, observation: Observation, index: int, now: int) -> ObjectTrack:
@@ -86,14 +96,14 @@ class ObjectTrack:
             if observation.mask is None
             else (observation.mask.shape[0], observation.mask.shape[1]),
             object_id=observation.object_id,
-            frames=[(index, now)],
-            boxes=[observation.box.copy()],
+            flat_frames=array("q", (index, now)),
+            flat_boxes=array("f", observation.box.tolist()),
         )
 
     def update(self, observation: Observation, index: int, now: int) -> None:
         """Update the track with a new observation."""
-        self.frames.append((index, now))
-        self.boxes.append(observation.box.copy())
+        self.flat_frames.extend((index, now))
+        self.flat_boxes.extend(observation.box.tolist())
         dt_s = (now - self.last_ns) / 1e9
         step = (_center(observation.box) - _center(self.box)) / dt_s
         self.speed = (float(step[0]), float(step[1]))
@@ -114,16 +124,16 @@ class ObjectTrack:
         names += ("object_id",)
         state: dict[str, Any] = {name: getattr(self, name) for name in names}
         state |= {"shape": list(self.shape), "speed": list(self.speed)}
-        state |= {"frames": np.array(self.frames, np.int64), "boxes": np.stack(self.boxes)}
+        state |= {"frames": self.frames, "boxes": self.boxes}
         return state if self.mask is None else {**state, "mask": self.mask}
 
     @classmethod
     def restored(cls, state: dict[str, Any]) -> ObjectTrack:
         """Restore a track from a snapshot."""
         pairs = {name: tuple(state[name]) for name in ("shape", "speed")}
-        frames = [(int(index), int(now)) for index, now in state["frames"]]
-        seen = {"frames": frames, "boxes": list(state["boxes"])}
-        return cls(**{"mask": None, **state, **pairs, **seen})
+        fields = {"mask": None, **state, **pairs}
+        frames, boxes = (fields.pop(name).ravel().tolist() for name in ("frames", "boxes"))
+        return cls(**fields, flat_frames=array("q", frames), flat_boxes=array("f", boxes))
 
 
 def overlaps(tracks: list[ObjectTrack], observations: list[Observation], now: int) -> Array:

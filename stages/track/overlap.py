@@ -146,7 +146,7 @@ class Model(Stage[Config]):
             return None
         self._reported += len(known)
         start = np.array([track.first_ns for track in known], np.int64)
-        frames = np.array([frame for track in known for frame in track.frames], np.int64)
+        frames = np.concatenate([track.frames for track in known])
         return Tracks(
             start_ns=start,
             end_ns=np.maximum([track.last_ns for track in known], start + SHORTEST_NS),
@@ -157,10 +157,10 @@ class Model(Stage[Config]):
             track=np.array([track.number for track in known], np.int64),
             start_box=np.array([track.first_box for track in known], np.float32),
             end_box=np.array([track.box for track in known], np.float32),
-            observed_track=np.repeat([t.number for t in known], [len(t.frames) for t in known]),
+            observed_track=np.repeat([t.number for t in known], [t.times for t in known]),
             observed_index=frames[:, 0].copy(),
             observed_ns=frames[:, 1].copy(),
-            observed_box=np.array([box for track in known for box in track.boxes], np.float32),
+            observed_box=np.concatenate([track.boxes for track in known]),
         )
 
 

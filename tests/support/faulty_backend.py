@@ -314,7 +314,7 @@ class FaultyBackend:
             array.flags.writeable = False
             self.objects[ref] = array
         result = self._result(reply, refs, given)
-        slow = task.kind == "grow" and stage.name in self.faults.slow
+        slow = task.kind in ("grow", "process") and stage.name in self.faults.slow
         return replace(result, seconds=self.faults.slow[stage.name]) if slow else result
 
     def _result(self, reply: Reply, objects: list[Ref], given: list[Ref]) -> TaskResult:

@@ -38,8 +38,8 @@ lost."""
 IS_IT_ON = "check the address, and that the camera is on"
 NO_LOGIN = Trouble(
     "it asks for a user and password (401)",
-    "write a line `machine HOST login USER password SECRET` into ~/.netrc, or give "
-    "rtsp://USER:PASSWORD@HOST/…",
+    "write a line `machine HOST login USER password SECRET` into ~/.netrc (on the machines of a "
+    "cluster, if it runs there), or give rtsp://USER:PASSWORD@HOST/…",
 )
 REFUSES = Trouble("it refuses this stream (4xx)", "perhaps too many programs read it already")
 LOGGED = {
@@ -100,7 +100,10 @@ class NetworkCamera:
         if protocols is None:
             raise SourceError("UDP is not encrypted; leave decode.transport at tcp for rtsps://")
         if options.ca_file and not os.path.isfile(options.ca_file):
-            raise SourceError(f"decode.ca_file {options.ca_file} is not a file; name a PEM file")
+            raise SourceError(
+                f"decode.ca_file {os.path.abspath(options.ca_file)} is not a file on "
+                f"{socket.gethostname()}; name a PEM file"
+            )
         # FFmpeg has a single timeout for connecting and reading, and one error for all that fails.
         address = urlsplit(self._uri)
         port = address.port or PORTS[scheme(self._uri)]

@@ -485,13 +485,25 @@ def test_a_film_played_as_a_camera_posts_its_events(film: Path, tmp_path: Path) 
     assert (decode["model"], decode["metrics"]["dropped_frames"]) == ("camera", 0)
 
 
+@pytest.mark.parametrize("runner", ["local", "cluster"])
 def test_a_missing_gpu_is_refused_before_the_recording(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    runner: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("torch.cuda.is_available", lambda: False)
     out = tmp_path / "out"
-    assert main(["watch", "rtsp://127.0.0.1:1/live", "--out", str(out), "splat.model=cuda"]) == 2
+    words = ["rtsp://127.0.0.1:1/live", "--runner", runner, "--out", str(out), "splat.model=cuda"]
+    assert main(["watch", *words]) == 2
     assert "splat/cuda is set to run on a GPU" in capsys.readouterr().err
+    assert not out.exists()
+
+
+@pytest.mark.parametrize("step", ["pose", "depth"])
+def test_a_model_that_needs_more_than_images_is_refused_before_the_recording(
+    step: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out = tmp_path / "out"
+    assert main(["watch", "rtsp://127.0.0.1:1/live", "--out", str(out), f"{step}.model=given"]) == 2
+    assert f"{step}/given needs {step}" in capsys.readouterr().err
     assert not out.exists()
 
 
@@ -529,6 +541,25 @@ def test_a_lost_clip_leaves_no_working_files(
     assert done.returncode == 4, done.stderr
     assert (tmp_path / "out" / "events.jsonl").read_text()
     assert not list(tmp_path.glob("out/.reel3d/scratch/*/*"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["local", "cluster"])
+def test_events_go_on_after_a_bug_in_their_stage(runner: str, film: Path, tmp_path: Path) -> None:
+    words = ("flow.model=scripted", "action.model=scripted", "action.bug_at=0", "sample.clip_s=0.4")
+    words = (*words, "segment.model=none", "report.model=none", "--runner", runner)
+    words = (str(film), "--as-live", "--out", "out", *UNDERSTAND, *words)
+    path = os.pathsep.join(map(str, (ROOT, MISBEHAVING)))
+    with command(tmp_path, "watch", *words, PYTHONPATH=path) as process:
+        _, said = process.communicate(timeout=150)
+    assert process.returncode == 4, said
+    action = next(made for made in clips_in(tmp_path / "out") if made["step"] == "action")
+    (loss,) = action["losses"]
+    assert loss["what"].startswith("clip ")
+    assert "a poisonous clip" in loss["why"]
+    assert action["state"] == "made"
+    assert action["metrics"]["clips_count"] == action["items"] - 1 > 2
+    assert "sum-" in (tmp_path / "out" / "events.jsonl").read_text()
 
 
 @pytest.mark.slow
@@ -599,3 +630,20 @@ def test_a_cluster_says_that_it_waits_for_a_camera(film: Path, tmp_path: Path) -
             assert process.wait(150) == 0
             reader.join()
     assert "".join(lines).count("waiting up to") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["local", "cluster"])
+def test_a_run_ends_when_its_folder_is_moved(film: Path, tmp_path: Path, runner: str) -> None:
+    out, words = tmp_path / "out", (f"--runner={runner}", "--out=out", *UNDERSTAND)
+    with (
+        Loopback(film, loop=True) as server,
+        command(tmp_path, "watch", server.url(), *words) as process,
+    ):
+        until(lambda: (out / "events.jsonl").is_file(), process)
+        out.rename(tmp_path / "moved")
+        _, stderr = process.communicate(timeout=60)
+    assert process.returncode == 2, stderr
+    assert "was deleted or moved during the run" in " ".join(stderr.split())
+    assert "Traceback" not in stderr
+    assert not (out / "manifest.json").exists()

@@ -1,14 +1,19 @@
-"""What the scheduler records when stages of a camera fail."""
+"""What the scheduler records when stages of a camera fail, or the folder of a source does."""
 
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from pipeline.config import RunConfig
+from pipeline.errors import DiskFull
+from pipeline.storage import RunFolder
+from pipeline.telemetry import SilentListener
 from tests.pipeline.scheduling.test_scheduler import GROWING
 from tests.support.faulty_backend import Faults
-from tests.support.faulty_run import FaultyRun, film
+from tests.support.faulty_run import FaultyRun, film, outcome
 from tests.support.on_ray import misbehaving
 
 
@@ -43,3 +48,35 @@ def test_the_losses_of_a_camera_are_listed_while_it_runs(
         time.sleep(0.02)
     run.go()
     assert "a poisonous clip" in listed
+
+
+@pytest.mark.parametrize("seconds", [0.001, 2.0])
+def test_a_stage_that_is_slower_than_the_camera_is_named(
+    seconds: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heard: list[tuple[str, str]] = []
+    monkeypatch.setattr(SilentListener, "on_warning", lambda _, *line: heard.append(line))
+    monkeypatch.setattr(RunConfig, "live", True)
+    source = film(tmp_path, frames=41, camera=True)
+    faults = Faults(slow={"action/scripted": seconds})
+    FaultyRun([source], tmp_path / "out", faults, live=True).go()
+    slow = [stage for stage, text in heard if "slower than the camera" in text]
+    assert slow == (["action/scripted"] if seconds > 1 else [])
+
+
+@pytest.mark.parametrize("write", ["clip", "processed", "skipped", "total", "record", "complete"])
+def test_a_folder_that_cannot_be_written_ends_only_its_own_source(
+    write: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: Any) -> None:
+        raise DiskFull("no space is left there")
+
+    good = film(tmp_path)
+    job = FaultyRun([film(tmp_path, "bad"), good], tmp_path / "out")
+    writer = job.prepared[0].folder if hasattr(RunFolder, write) else job.streams[0]._journal
+    monkeypatch.setattr(writer, write, full)
+    error, _ = job.go()
+    assert isinstance(error, DiskFull)
+    assert not (tmp_path / "out" / "bad" / "manifest.json").exists()
+    FaultyRun([good], tmp_path / "alone").go()
+    assert outcome(tmp_path / "out" / "film") == outcome(tmp_path / "alone" / "film")

@@ -8,7 +8,7 @@ from pipeline.chain import wire
 from pipeline.config import load
 from pipeline.contract.places import DROPPED
 from pipeline.errors import NotResumable
-from pipeline.storage.plan import PlannedStage, growth_keys, plan
+from pipeline.storage.plan import PlannedStage, growth_keys, plan, stream_keys
 from pipeline.storage.run_folder import Entry, RunFolder
 
 
@@ -103,3 +103,26 @@ def test_a_place_that_grew_with_other_options_is_removed(
         (tmp_path / name).touch()
     planned(option)
     assert [(tmp_path / name).exists() for name in names] == [stays, stays, True]
+
+
+def test_saved_keyframes_are_reconstructed_although_an_export_had_not_ended(
+    recording: RunFolder,
+) -> None:
+    planned = plan_of_camera(recording)
+    recording.write_facts({**recording.facts(), "stream": stream_keys(planned)})
+    unfinished = {"embed/appearance", "export/embeddings", "export/frames"}
+    for one in planned:
+        if one.link.part > 0 or one.name in {*unfinished, "export/events"}:
+            del recording.entries[one.name]
+    with pytest.raises(NotResumable, match="export/flow_video, which is missing"):
+        plan_of_camera(recording, "export.flow_video=on")
+    planned = plan_of_camera(recording)
+    runs = {one.name for one in planned if one.action == "run"}
+    assert runs == {"export/events", *(one.name for one in planned if one.link.part)}
+    assert {one.name for one in planned if one.meter.losses} == unfinished
+    assert (recording.path / "frames").read_text() == "recorded"
+    del recording.entries["action/motion"]
+    assert not any(one.action == "run" for one in plan_of_camera(recording) if not one.link.part)
+    del recording.entries["keyframe/parallax"]
+    with pytest.raises(NotResumable, match="keyframe/parallax, which is missing"):
+        plan_of_camera(recording)

@@ -11,7 +11,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline import lifecycle
 from pipeline.atomic import WRITING, replacing, replacing_folder
 from pipeline.contract import Actions, Loss
 from pipeline.errors import DiskFull, OutputError
@@ -293,6 +292,6 @@ def test_several_places_need_no_links(
 
     monkeypatch.setattr(os, "symlink", refuse)
     artifacts = [{"path": "sparse/0"}, {"path": "places/1/sparse/0"}]
-    assert lifecycle._first_place(RunFolder(tmp_path), artifacts) == []
+    assert RunFolder(tmp_path).link_first_place(artifacts) == []
     assert not (tmp_path / "places" / "0").exists()
     assert "places/0 is left out" in caplog.text

@@ -42,7 +42,7 @@ from pipeline.contract import (
 from pipeline.contract.stage import find, iterate, models, options_of, ports
 from pipeline.errors import DiskFull
 from pipeline.storage.snapshots import Snapshots
-from pipeline.worker import ClipMetadata
+from pipeline.worker import ClipMetadata, can_roll_back, process_or_roll_back
 from pipeline.worker.clip_source import ClipSource
 from stages.decode._file.demuxer import Demuxer
 from tests.support import results
@@ -383,6 +383,44 @@ def test_a_crash_before_the_first_snapshot_leaves_no_trace(
         made.append((outcome.messages, files(folder)))
     assert same(made[0][0], made[1][0])
     assert made[0][1] == made[1][1]
+
+
+@pytest.mark.parametrize(
+    ("step", "model"), [(s, m) for s, m in FOLDING if can_roll_back(find(s, m), ports(find(s, m)))]
+)
+@pytest.mark.parametrize("cut", [0, 1, 4, 7])
+def test_a_stage_that_is_rolled_back_is_as_if_it_had_not_seen_the_clip(
+    step: str, model: str, cut: int, tmp_path: Path
+) -> None:
+    """It fails at the very end of the clip, when all of its state has changed."""
+    parcels, expected, got = film(), Outcome(), Outcome()
+    stage = opened(step, model, tmp_path, expected)
+    list(feed(stage, parcels[:cut] + parcels[cut + 1 :], expected))
+    finish(stage, expected)
+
+    stage = opened(step, model, tmp_path, got)
+    list(feed(stage, parcels[:cut], got))
+    process = stage.process
+
+    def fail(**arguments: Any) -> None:
+        list(iterate(process(**arguments)))
+        raise ZeroDivisionError("a poisonous clip")
+
+    stage.process = fail
+    arguments = ports(type(stage)).take(parcels[cut])
+    assert arguments is not None
+    failed = weakref.ref(stage)
+    stage, messages = process_or_roll_back(stage, f"{step}/{model}", arguments)
+    assert not messages
+    process = None
+    assert failed() is None, "its memory waits for the garbage collector"
+    list(feed(stage, parcels[cut + 1 :], got))
+    finish(stage, got)
+    assert same(got.messages, expected.messages)
+    (loss,) = (event for event in got.events if isinstance(event, Loss))
+    assert loss.what == f"clip {parcels[cut][Frames].clip}"
+    assert "a poisonous clip" in loss.why
+    assert "Traceback" in loss.detail
 
 
 def arrays(state: Any) -> list[np.ndarray]:

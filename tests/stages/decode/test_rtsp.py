@@ -219,7 +219,7 @@ def test_the_scheme_may_be_in_upper_case(films: dict[str, Path]) -> None:
 def test_options_that_do_not_fit() -> None:
     with pytest.raises(SourceError, match="UDP is not encrypted"):
         connect("rtsps://127.0.0.1:1/live", transport="udp")
-    with pytest.raises(SourceError, match=r"decode\.ca_file no\.pem is not a file"):
+    with pytest.raises(SourceError, match=r"decode\.ca_file /.+/no\.pem is not a file on "):
         connect("rtsps://127.0.0.1:1/live", ca_file="no.pem")
 
 

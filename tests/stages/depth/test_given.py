@@ -164,4 +164,6 @@ def test_the_red_kitchen(data: Path) -> None:
     assert figures["depth_units_per_m"] == pytest.approx(per_m, rel=0.03)
     assert figures["alignment_residual_share"] < 0.03
     assert figures["depth_known_share"] > 0.65
-    assert warnings == []
+    (warning,) = warnings
+    assert warning.startswith("lengths are not in meters: by the sensor, one unit is ")
+    assert float(warning.split()[-2]) == pytest.approx(1 / per_m, rel=0.03)

@@ -129,6 +129,14 @@ def test_finished_places_replace_them(run):
     assert [path.name for path in (run / "places").iterdir()] == ["1"]
 
 
+@pytest.mark.parametrize("had_surface", [False, True])
+def test_a_finished_place_without_a_surface_replaces_one_that_has_none(tmp_path, had_surface):
+    write(tmp_path, KITCHEN, surface=had_surface)
+    write(tmp_path, HALL, surface=had_surface)
+    write(tmp_path, KITCHEN, surface=False, growing=False)
+    assert ([*KITCHEN] in [held(folder)[0] for folder in earlier(tmp_path)]) == had_surface
+
+
 def test_each_of_several_finished_places_keeps_its_grown_splats(run):
     train(run, HALL)
     before = read_splats(earlier(run)[0] / "splats.ply")

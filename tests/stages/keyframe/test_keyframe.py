@@ -334,6 +334,25 @@ def test_a_snapshot_holds_a_familiar_frame_that_was_thinned_out():
         assert stage.snapshot()["frames"]
 
 
+def test_an_overlay_stays_if_its_stage_loses_a_clip():
+    stage, logo = parallax.Model(parallax.Config()), np.zeros((H, W), bool)
+    logo[:5, :9] = True
+    stage.open(Context())
+    *earlier, last = clips(2.0, 60)
+    for frames, motion in earlier:
+        stage.process(frames, motion, overlay=Overlay(clip=frames.clip, mask=logo))
+    stage.process(*last)
+    assert np.all(stage.finish().invalid == logo)
+
+
+@pytest.mark.parametrize("model", [parallax, every])
+def test_a_stage_that_has_lost_every_clip_says_so(model):
+    stage = model.Model(model.Config())
+    stage.open(Context(grows=True))
+    with pytest.raises(PartNotMade, match="lost every clip"):
+        stage.finish()
+
+
 def test_overlays_of_shots_without_keyframes_are_released():
     """A camera with a clock in its picture, which is lost again and again."""
     stage = parallax.Model(parallax.Config(max_keyframes=24, drop_oldest=True))

@@ -157,7 +157,10 @@ def evidence_of(p, q):
 
 @pytest.mark.parametrize(
     ("focal_px", "turn_deg", "noisy_share", "on_clock"),
-    [(1100, 4, 0.4, 7), (1100, 22, 0.0, 7), (1800, 10, 0.0, 0), (1800, 10, 0.0, 20)],
+    [
+        *((1100, 4, 0.4, 7), (1100, 22, 0.0, 7), (1800, 10, 0.0, 0), (1800, 10, 0.0, 20)),
+        *((1800, 16, 0.0, 0), (2500, 8, 0.0, 7)),
+    ],
 )
 def test_a_camera_that_pans_with_a_long_lens_and_a_clock_is_no_parallax(
     focal_px, turn_deg, noisy_share, on_clock
