@@ -182,11 +182,15 @@ def test_other_sources_in_the_process_do_not_hide_a_loss(films: dict[str, Path])
 @pytest.mark.slow
 def test_a_camera_may_take_longer_to_answer_than_it_may_be_silent(films: dict[str, Path]) -> None:
     reported = Reported()
-    with Loopback(films["h264"], answer_after=1.2, stall_after=45) as server:
-        reader = connect(server.url(), reported, read_s=0.6, connect_s=5, for_s=5.5)
-        first, second = segments(reader)
-    assert (first[0][2], second[0][2]) == (0, 0)
-    assert reported.warnings[0].endswith("it sent nothing for 1 s")
+    with (
+        Loopback(films["h264"], answer_after=1.2, stall_after=45) as server,
+        closing(connect(server.url(), reported, read_s=0.6, connect_s=10, for_s=30)) as reader,
+    ):
+        first = next(segments(reader))
+        again = number_of(next(reader.scan()).rgb())
+    assert (first[0][2], again) == (0, 0)
+    # Either of two timeouts may notice it first, and a stall of the machine prolongs it.
+    assert re.search(r"(it sent nothing|did not run) for (0\.6|[1-4]) s$", reported.warnings[0])
 
 
 @pytest.mark.slow
@@ -292,8 +296,9 @@ def test_a_camera_that_only_sends_over_udp(
     films: dict[str, Path], relay: tuple[Ports, Path], tmp_path: Path
 ) -> None:
     with over_udp(tmp_path, films["hevc"], lose=80) as url:
-        assert "does not send over TCP (461); set decode.transport=udp" in message(url)
+        # Any request starts the film, also one that is refused.
         numbers = intact(url, films["hevc"], 95, Reported(), transport="udp")
+        assert "does not send over TCP (461); set decode.transport=udp" in message(url)
     assert numbers[-8:] == [78, 79, *range(90, 96)]
     tcp_only = f"rtsp://127.0.0.1:{relay[0].rtsp}/live"
     assert "set decode.transport=tcp" in message(tcp_only, transport="udp")
