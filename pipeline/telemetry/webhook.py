@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import http.client
+import math
 import random
 import re
 import socket
@@ -79,7 +80,7 @@ class Webhook:
         self._waiting: deque[str] = deque(maxlen=MOST_WAITING)
         self._filled = threading.Condition()
         self._closing = threading.Event()
-        self._closes_at = 0.0
+        self._closes_at = math.inf
         self._thread = threading.Thread(target=self._run, name="webhook", daemon=True)
         self._connections = _TimeLimit()
         self._opener = urllib.request.build_opener(_NoRedirects, self._connections)
@@ -121,13 +122,14 @@ class Webhook:
         while True:
             with self._filled:
                 self._filled.wait_for(lambda: self._waiting or self._closing.is_set())
-                if not self._waiting:
+                if not self._waiting or time.monotonic() > self._closes_at:
                     return
                 event = self._waiting.popleft()
-            self._deliver(event.encode())
+            if not self._deliver(event.encode()):
+                return
 
-    def _deliver(self, event: bytes) -> None:
-        """Send an event until it is accepted or given up."""
+    def _deliver(self, event: bytes) -> bool:
+        """Send an event until it is accepted or given up; return whether time is left for more."""
         failures = answers = 0
         while True:
             try:
@@ -138,17 +140,19 @@ class Webhook:
                 # Attempts while the receiver was away do not count.
                 answers += error.tries is not None
                 if error.tries is not None and answers >= error.tries:
-                    return
+                    return True
                 asked_s = error.wait_s
             else:
                 self.delivered += 1
-                return
+                return True
             longest_s = min(RETRY_FIRST_S * 2.0 ** min(failures - 1, 20), RETRY_LONGEST_S)
-            # The end of the run cuts the wait short.
+            allowed_at = time.monotonic() + asked_s
+            # The end of the run cuts the wait short, except for what the receiver has asked for.
             if self._closing.wait(max(asked_s, longest_s * random.uniform(0.5, 1.0))):
-                if time.monotonic() > self._closes_at:
-                    return
-                time.sleep(RETRY_FIRST_S)
+                pause_s = max(allowed_at - time.monotonic(), RETRY_FIRST_S)
+                if time.monotonic() + pause_s > self._closes_at:
+                    return False
+                time.sleep(pause_s)
 
     def _post(self, event: bytes) -> None:
         request = urllib.request.Request(self._url, event, self._headers, method="POST")
@@ -159,7 +163,9 @@ class Webhook:
             error.close()
             passing = error.code >= 500 or error.code in PASSING
             moved = "; give the new address" if 300 <= error.code < 400 else ""
-            asked = re.fullmatch(r"\s*([0-9]{1,9})\s*", error.headers.get("Retry-After", ""))
+            # After other errors, a wait would let one bad event hold up all others.
+            after = error.headers.get("Retry-After", "") if error.code in BUSY else ""
+            asked = re.fullmatch(r"\s*([0-9]{1,9})\s*", after)
             raise _Refused(
                 f"it answers {error.code} {http.client.responses.get(error.code, '')}{moved}",
                 tries=None if error.code in BUSY else TRIES if passing else 1,

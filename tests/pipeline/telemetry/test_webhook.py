@@ -132,6 +132,23 @@ def test_a_receiver_is_left_alone_for_as_long_as_it_asks() -> None:
     assert server.got == [0, 0]
 
 
+def test_the_end_of_a_run_does_not_shorten_what_a_receiver_asks_for(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "CLOSE_S", 0.9)
+    with serving(429) as server:
+        hook, _ = send(f"http://127.0.0.1:{server.server_port}/slowly")
+        time.sleep(0.3)
+    assert (server.got, hook.lost) == ([0], 3)
+
+
+def test_a_failing_event_cannot_ask_for_a_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "CLOSE_S", 3.0)
+    with serving(*[500] * 5) as server:
+        hook, _ = send(f"http://127.0.0.1:{server.server_port}/slowly")
+    assert (server.got, hook.lost) == ([0] * 5 + [1, 2], 1)
+
+
 def test_events_wait_until_the_receiver_is_there() -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
