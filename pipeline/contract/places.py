@@ -37,6 +37,7 @@ __all__ = [
     "further_places",
     "keeps_beginning",
     "other_places_note",
+    "overlaps_at",
     "run_of_place",
 ]
 
@@ -119,6 +120,17 @@ def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: i
     """
     first = sorted(before)[:BEGINNING]
     return not set(first).isdisjoint(now) and first[0] >= dropped_before
+
+
+def overlaps_at(keyframes: Array, others: Array, at: float) -> bool:
+    """Return whether a place spans a moment, and is a stretch of the same way as another one.
+
+    Args:
+        keyframes: Times or source indices of its keyframes, [K], ascending.
+        others: Those of the other place.
+        at: The moment, in the same unit.
+    """
+    return bool(np.isin(keyframes, others).any() and keyframes[0] <= at <= keyframes[-1])
 
 
 def absences(times_s: Array, elsewhere_s: Iterable[Array]) -> Array:

@@ -10,7 +10,7 @@ import numpy.typing as npt
 
 from pipeline.api import Run
 from pipeline.errors import UsageError
-from pipeline.search.place import FARTHEST_S, places_of
+from pipeline.search.place import FARTHEST_S, apart_in_shot, cuts_of, places_of
 
 __all__ = ["picture_at", "picture_times", "read_picture"]
 
@@ -33,10 +33,10 @@ def picture_at(run: Run, at_s: float) -> npt.NDArray[np.uint8] | None:
     if near:
         return read_picture(min(near)[1])
     cues = _cues(run)
-    start_s = min(cues, key=lambda start_s: abs(start_s - at_s), default=np.inf)
-    if abs(start_s - at_s) > FARTHEST_S:
+    apart_s = apart_in_shot(np.array([*cues]), at_s, cuts_of(run))
+    if apart_s.min(initial=np.inf) > FARTHEST_S:
         return None
-    name, x, y, width, height = cues[start_s]
+    name, x, y, width, height = [*cues.values()][int(np.argmin(apart_s))]
     left, top = int(x), int(y)
     sheet = read_picture(run.folder / Path(name).name)
     return sheet[top : top + int(height), left : left + int(width)]

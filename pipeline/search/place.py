@@ -11,6 +11,7 @@ import numpy.typing as npt
 
 from pipeline.api import CameraArrays, Run
 from pipeline.contract import Objects, Points
+from pipeline.contract.places import overlaps_at
 from pipeline.contract.read_back import read_back
 from pipeline.errors import Reel3dError
 from pipeline.search.things import Sighting
@@ -80,9 +81,7 @@ class Place:
 
     def apart_s(self, at_s: float) -> Vector:
         """Return how far each posed keyframe is from a time, [K] s; infinite in other shots."""
-        times, cuts_s = self.times_s, self._cuts_s()
-        same_shot = np.searchsorted(cuts_s, times) == np.searchsorted(cuts_s, at_s)
-        return np.where(same_shot, np.abs(times - at_s), np.inf)
+        return apart_in_shot(self.times_s, at_s, self._cuts_s())
 
     def pose_at(self, at_s: float) -> Vector | None:
         """Return the pose [4, 4] of the camera at a time, between two keyframes.
@@ -160,16 +159,33 @@ class Place:
 
 def places_of(run: Run) -> list[Place]:
     """Return all places of a run: the finished ones, then those that a camera has left."""
-    cuts_s = cache(partial(_cuts_s, run))
+    cuts_s = cache(partial(cuts_of, run))
     return [Place(place, cuts_s) for place in (*run.places, *run.earlier_places)]
 
 
 def by_nearness(places: list[Place], at_s: float) -> list[Place]:
-    """Sort places by how near to a time their nearest keyframe is."""
-    return sorted(places, key=lambda place: place.apart_s(at_s).min(initial=np.inf))
+    """Sort places by how near to a time their nearest keyframe is.
+
+    Where stretches of a way overlap, the finished one goes first, whatever its keyframes.
+    """
+    finished = [place.times_s for place in places if isinstance(place.run.place, int)]
+
+    def order(place: Place) -> tuple[bool, float]:
+        replaced = not isinstance(place.run.place, int) and any(
+            overlaps_at(times_s, place.times_s, at_s) for times_s in finished
+        )
+        return replaced, place.apart_s(at_s).min(initial=np.inf)
+
+    return sorted(places, key=order)
 
 
-def _cuts_s(run: Run) -> Vector:
+def apart_in_shot(times_s: Vector, at_s: float, cuts_s: Vector) -> Vector:
+    """Return how far each of some times is from another one, s; infinite if a cut lies between."""
+    same_shot = np.searchsorted(cuts_s, times_s) == np.searchsorted(cuts_s, at_s)
+    return np.where(same_shot, np.abs(times_s - at_s), np.inf)
+
+
+def cuts_of(run: Run) -> Vector:
     """Return the times halfway between the shots; none if the run has no table of its frames."""
     try:
         table: Any = run.frames

@@ -12,7 +12,13 @@ from pydantic import Field
 
 from pipeline.atomic import replacing
 from pipeline.contract import Options, Splats, Viewer
-from pipeline.contract.places import earlier_places, further_places, other_places_note
+from pipeline.contract.places import (
+    EARLIER,
+    earlier_places,
+    further_places,
+    other_places_note,
+    overlaps_at,
+)
 from pipeline.contract.recording import newest_part
 from pipeline.errors import UsageError, did_you_mean
 from stages._rendering.camera_path import (
@@ -124,19 +130,21 @@ class Model(Viewer[Config]):
             if note := other_places_note(source):
                 self.warn(note)
             return source
-        distances: dict[Path, tuple[bool, int]] = {}
+        cameras: dict[Path, RunCameras] = {}
         for one in (source, *others):
-            if (one / SPLATS).is_file() and (one / "transforms.json").is_file():
+            if (one / "transforms.json").is_file():
                 try:
-                    distances[one] = RunCameras.read(one).distance(frame)
+                    cameras[one] = RunCameras.read(one)
                 except UsageError as error:
                     if one == source:
                         raise
                     self.warn(f"{one} is left out: {error}")
-        place = min(distances, key=distances.__getitem__, default=source)
-        if place != source:
+        place = _place_of(frame, cameras)
+        if place is None:
+            self.warn(f"the shot of frame {frame} has no place: rendering {source}")
+        elif place != source and (place / SPLATS).is_file():
             self.warn(f"frame {frame} shows another place: rendering {place}")
-        return place
+        return place or source
 
     def _read(self, source: Path) -> tuple[Splats, RunCameras | None]:
         if not source.exists():
@@ -238,3 +246,21 @@ def _turntable(scene: Splats, size: tuple[int, int], count: int) -> tuple[Array,
     """Return cameras on a circle around the center of splats without a run's cameras."""
     view = overview(solid_points(scene).astype(np.float32), None)
     return np.repeat(view.intrinsics(*size)[None], count, axis=0), view.turntable(count)
+
+
+def _place_of(frame: int, cameras: dict[Path, RunCameras]) -> Path | None:
+    """Return the place with the nearest keyframe in the shot of a frame; None if there is none.
+
+    Where stretches of a way overlap, one with splats goes first, and then a finished one.
+    """
+    rank = {one: (not (one / SPLATS).is_file(), one.name.startswith(EARLIER)) for one in cameras}
+    distances = {
+        one: own.distance(frame)
+        for one, own in cameras.items()
+        if not any(
+            rank[other] < rank[one] and overlaps_at(theirs.index, own.index, frame)
+            for other, theirs in cameras.items()
+        )
+    }
+    in_shot = (one for one, (beyond_cut, _) in distances.items() if not beyond_cut)
+    return min(in_shot, key=distances.__getitem__, default=None)

@@ -430,3 +430,27 @@ def test_a_cutaway_that_is_no_shot_is_drawn_in_its_own_place(tmp_path, capsys):
     (second / "transforms.json").write_text("{")
     assert main(["render", str(folder), "--at", "6", str(tmp_path / "a.png")]) == 0
     assert "is left out" in " ".join(capsys.readouterr().err.split())
+
+
+def test_only_the_place_that_a_frame_shows_is_named(tmp_path, capsys):
+    _, views, splats = room()
+    folder, step = tmp_path / "run", np.arange(len(views.index))
+    indices = {".": 100 + 20 * step, "places/earlier-1": 60 + 10 * step}
+    indices |= {"places/1": 1000 + 10 * step, "places/2": 2000 + 10 * step}
+    for name, index in indices.items():
+        for model in ("transforms", "splats"):
+            results.export(model, folder / name, [(replace(views, index=index), splats)])
+    (folder / "places/1/splats.ply").unlink()
+    index = np.arange(4000)
+    pq.write_table(pa.table({"index": index, "shot": index // 1000}), folder / "frames.parquet")
+
+    def said(frame: int, code: int = 0) -> str:
+        assert main(["render", str(folder), "--at", str(frame), str(tmp_path / "a.png")]) == code
+        return " ".join(capsys.readouterr().err.split())
+
+    assert "another place" in said(70)
+    assert "another place" not in said(108), "the finished stretch has it too"
+    assert "has no splats" in said(1040, code=2)
+    assert "the shot of frame 3500 has no place" in said(3500)
+    (folder / "splats.ply").unlink()
+    assert "another place" in said(108)
