@@ -383,7 +383,14 @@ def _resolve(tree: Tree, name: str, uri: str) -> RunConfig:
             model = _decoder(uri)
         choices.append(_choice(step, str(model), values))
     run = _validated(RunOptions, tree.get("run") or {}, "run")
-    return RunConfig(preset=name, run=run, choices=tuple(choices))
+    config = RunConfig(preset=name, run=run, choices=tuple(choices))
+    for choice in choices if config.live else ():
+        if needed := find(choice.step, choice.model).needs_given:
+            raise UsageError(
+                f"{choice.name} needs {needed} from the source, and a camera only gives images; "
+                f"choose another {choice.step}.model"
+            )
+    return config
 
 
 def _decoder(uri: str) -> str:

@@ -11,12 +11,13 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import yaml
 
+from pipeline.atomic import write_text
 from pipeline.chain import NAMES, Chain, wire
 from pipeline.config import RunConfig
 from pipeline.contract import Loss, Probe, RunSummary, Source
@@ -99,11 +100,6 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
     began = time.perf_counter()
     chain = wire(config.choices)
     for link in (*chain.head, *chain.body):
-        if config.live and link.stage.needs_given:
-            raise UsageError(
-                f"{link.name} needs {link.stage.needs_given} from the source, and a camera only "
-                f"gives images; choose another {link.step}.model"
-            )
         # Unavailable weights are reported before anything runs.
         stage = link.stage(link.choice.options)
         for weights in stage.weights:
@@ -122,9 +118,8 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
                 folder.path,
                 ", ".join(outdated),
             )
-        tree = config.as_tree()
         finished = folder.manifest()
-        same = finished is not None and finished.get("config") == tree
+        same = finished is not None and finished.get("config") == config.as_tree()
         done = None
         if (
             finished is not None
@@ -137,13 +132,17 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
             facts = {"source": source_hash, "shown": source.shown}
             keys = {"growth": growth_keys(planned_stages), "stream": stream_keys(planned_stages)}
             folder.write_facts({**folder.facts(), **facts, **keys})
-            folder.begin(yaml.safe_dump(tree, sort_keys=False, allow_unicode=True))
+            folder.begin(_as_yaml(config))
     except BaseException:
         folder.close()
         raise
     return PreparedRun(
         source, source_hash, config, chain, folder, planned_stages, done, started, began
     )
+
+
+def _as_yaml(config: RunConfig) -> str:
+    return yaml.safe_dump(config.as_tree(), sort_keys=False, allow_unicode=True)
 
 
 def _warn_of_exports(folder: RunFolder) -> None:
@@ -171,6 +170,9 @@ def build_manifest(prepared: PreparedRun, probe: Probe | None, peak_bytes: int) 
     written = {path for planned in planned_stages for path in planned.meter.artifacts}
     exported = [path for path in folder.facts().get("exported", []) if path not in written]
     folder.write_facts(facts | ({"exported": exported} if exported else {}))
+    if not (folder.path / "config.yaml").exists():
+        write_text(folder.path / "config.yaml", _as_yaml(prepared.config))
+    artifacts = [one for planned in planned_stages for one in _remaining(planned, folder)]
     stages = [_account(planned) for planned in planned_stages]
     manifest: dict[str, Any] = {
         "product": {"name": "reel3d", "version": version()},
@@ -183,7 +185,7 @@ def build_manifest(prepared: PreparedRun, probe: Probe | None, peak_bytes: int) 
         "peak_memory_bytes": peak_bytes,
         "stages": stages,
         "left_out": prepared.chain.left_out,
-        "artifacts": [a for planned in planned_stages for a in _artifacts(planned, folder)],
+        "artifacts": artifacts,
     }
     manifest["artifacts"] += folder.link_first_place(manifest["artifacts"])
     manifest["exit_code"] = 4 if any(stage["losses"] for stage in stages) else 0
@@ -321,6 +323,18 @@ def _account(planned: PlannedStage) -> dict[str, Any]:
         lacking = [NAMES[t] for t in planned.link.ports.required.values() if t in NAMES]
         account["skipped"] = f"there is nothing to read: no {' or '.join(lacking)}"
     return account
+
+
+def _remaining(planned: PlannedStage, folder: RunFolder) -> list[dict[str, Any]]:
+    """Return the artifacts of a stage; those that are gone since it ended become its losses."""
+    artifacts = _artifacts(planned, folder)
+    gone = [one["path"] for one in artifacts if not (folder.path / one["path"]).exists()]
+    if gone:
+        # The ledger shares the meter, and a resume may find the files again.
+        why = "it was deleted or moved during the run"
+        losses = [*planned.meter.losses, *(Loss(what=path, why=why) for path in gone)]
+        planned.meter = replace(planned.meter, losses=losses)
+    return [one for one in artifacts if one["path"] not in gone]
 
 
 def _artifacts(planned: PlannedStage, folder: RunFolder) -> list[dict[str, Any]]:

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec
 
+from pipeline.atomic import disk_errors
 from pipeline.cluster.status import StatusReporter
 from pipeline.contract import Event, Loss, Probe, Progress
 from pipeline.errors import OutputError, Reel3dError
@@ -63,11 +64,12 @@ def _writes(
         if run.unwritable:
             return
         try:
-            try:
-                hook(run, *args, **kwargs)
-            except OSError:
-                run.prepared.folder.check_in_place()
-                raise
+            with disk_errors(run.prepared.folder.path):
+                try:
+                    hook(run, *args, **kwargs)
+                except OSError:
+                    run.prepared.folder.check_in_place()
+                    raise
         except OutputError as error:
             run.give_up(error)
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import time
 from pathlib import Path
 from typing import IO
 
-__all__ = ["is_locked", "lock"]
+__all__ = ["is_gone", "is_locked", "lock"]
 
 ATTEMPTS, PAUSE_S = 20, 0.01
 """`is_locked` holds the lock for a moment, which must not refuse another process."""
@@ -29,6 +30,17 @@ def lock(path: Path) -> IO[str] | None:
         raise
     held.close()
     return None
+
+
+def is_gone(held: IO[str]) -> bool:
+    """Return whether the file of a `lock` was deleted, moved or replaced."""
+    try:
+        return not os.path.samestat(os.fstat(held.fileno()), Path(held.name).stat())
+    except (FileNotFoundError, NotADirectoryError):
+        return True
+    except OSError:
+        # A network drive may come back; if it does not, writing fails.
+        return False
 
 
 def is_locked(path: Path) -> bool:

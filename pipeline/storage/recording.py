@@ -29,7 +29,7 @@ from pipeline.atomic import creating, write_text
 from pipeline.contract.recording import NEWEST
 from pipeline.errors import DiskFull, OutputError
 from pipeline.sources import mask
-from pipeline.storage.locks import lock
+from pipeline.storage.locks import is_gone, lock
 from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
 
 __all__ = ["LATEST", "Limit", "Pruned", "Recording", "disk_bytes"]
@@ -89,17 +89,20 @@ class Recording:
         self._sizes: dict[str, int] = {}
         if os.path.lexists(path):
             self._load()
-        with creating(path):
+        self._lock()
+        # On a full disk, an earlier recording must be able to delete its oldest part first.
+        if not self._file.exists():
+            self._save()
+
+    def _lock(self) -> None:
+        with creating(self.path):
             self._file.parent.mkdir(parents=True, exist_ok=True)
             held = lock(self._file.parent / "lock")
         if held is None:
             raise OutputError(
-                f"another reel3d records into {path}; choose another folder with --out"
+                f"another reel3d records into {self.path}; choose another folder with --out"
             )
         self._held = held
-        # On a full disk, an earlier recording must be able to delete its oldest part first.
-        if not self._file.exists():
-            self._save()
 
     def _load(self) -> None:
         if not self._file.is_file():
@@ -124,6 +127,9 @@ class Recording:
             )
 
     def _save(self) -> None:
+        if is_gone(self._held):
+            # The folder may belong to another process until `new_part` has locked it again.
+            return
         tree = {"camera": self._camera, "parts": self._parts}
         write_text(self._file, json.dumps(tree, indent=1))
 
@@ -143,14 +149,22 @@ class Recording:
 
     def close(self) -> None:
         """Release the folder for other processes, and remove it if it holds no part."""
-        if not any((self.path / name).is_dir() for name in self._parts):
+        is_own = not self._held.closed and not is_gone(self._held)
+        if is_own and not any((self.path / name).is_dir() for name in self._parts):
             if (link := self.path / LATEST).is_symlink() and not link.exists():
                 link.unlink()
             remove(self.path / STATE)
         self._held.close()
 
     def new_part(self) -> Path:
-        """Return the folder of a part that begins now; the caller creates it."""
+        """Return the folder of a part that begins now; the caller creates it.
+
+        Raises:
+            OutputError: The recording was deleted, and another process has taken its place.
+        """
+        if is_gone(before := self._held):
+            self._lock()
+            before.close()
         # An attempt that found no camera leaves no folder.
         self._parts = {n: made for n, made in self._parts.items() if (self.path / n).is_dir()}
         now = datetime.datetime.now(datetime.UTC)

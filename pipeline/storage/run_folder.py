@@ -26,6 +26,7 @@ import shutil
 import threading
 import unicodedata
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any
@@ -45,7 +46,7 @@ from pipeline.contract.places import JOINED, PLACES, run_of_place
 from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
-from pipeline.storage.locks import is_locked, lock
+from pipeline.storage.locks import is_gone, is_locked, lock
 from pipeline.telemetry import Meter, meter_from_dict
 
 __all__ = ["Entry", "RunFolder", "clean_name", "fingerprint", "free_folder"]
@@ -175,18 +176,11 @@ class RunFolder:
         Raises:
             OutputError: It does not. Writing would make a new folder that lacks everything so far.
         """
-        try:
-            if os.path.samestat(os.fstat(self._held.fileno()), (self._state / "lock").stat()):
-                return
-        except (FileNotFoundError, NotADirectoryError):
-            pass
-        except OSError:
-            # A network drive may come back; if it does not, writing fails.
-            return
-        raise OutputError(
-            f"{self.path} or its {STATE} was deleted or moved during the run; start again with "
-            "another --out, and leave that folder in place until the run has ended"
-        )
+        if is_gone(self._held):
+            raise OutputError(
+                f"{self.path} or its {STATE} was deleted or moved during the run; leave the folder "
+                "of a run in place until it has ended"
+            )
 
     def close(self) -> None:
         """Release the folder for other processes."""
@@ -403,14 +397,18 @@ class RunFolder:
             Path(*path.parts[2:]) for path in paths if path.parts[0] == PLACES and path.parts[2:]
         }
         first = self.path / PLACES / "0"
-        shutil.rmtree(first, ignore_errors=True)
-        for path in others & set(paths):
+        _remove_links(first)
+        linked = others & set(paths)
+        for path in linked:
+            # A copy of the run folder may hold the former target in place of a link.
+            remove(first / path)
+        for path in linked:
             link = first / path
             link.parent.mkdir(parents=True, exist_ok=True)
             try:
                 link.symlink_to(Path(*[".."] * (len(path.parts) + 1)) / path)
             except OSError as error:
-                shutil.rmtree(first, ignore_errors=True)
+                _remove_links(first)
                 log.warning(
                     "%s is left out, since no link can be made there (%s); that place is %s itself",
                     *(first, error.strerror, self.path),
@@ -492,6 +490,17 @@ class RunFolder:
         """Write one JSON value per line."""
         text = "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in rows)
         write_text(self.path / path, text)
+
+
+def _remove_links(folder: Path) -> None:
+    """Remove the links below a folder, and the folders that are then empty; the rest stays."""
+    below = [] if folder.is_symlink() else sorted(folder.rglob("*"), reverse=True)
+    for path in (*below, folder):
+        with suppress(OSError):
+            if path.is_symlink():
+                path.unlink()
+            else:
+                path.rmdir()
 
 
 def _take_apart(message: Message, arrays: dict[str, Any], prefix: str) -> dict[str, Any]:

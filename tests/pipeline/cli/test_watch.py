@@ -497,12 +497,12 @@ def test_a_missing_gpu_is_refused_before_the_recording(
     assert not out.exists()
 
 
-@pytest.mark.parametrize("step", ["pose", "depth"])
+@pytest.mark.parametrize(("how", "step"), [("watch", "pose"), ("submit", "depth")])
 def test_a_model_that_needs_more_than_images_is_refused_before_the_recording(
-    step: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    how: str, step: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = tmp_path / "out"
-    assert main(["watch", "rtsp://127.0.0.1:1/live", "--out", str(out), f"{step}.model=given"]) == 2
+    assert main([how, "rtsp://127.0.0.1:1/live", "--out", str(out), f"{step}.model=given"]) == 2
     assert f"{step}/given needs {step}" in capsys.readouterr().err
     assert not out.exists()
 

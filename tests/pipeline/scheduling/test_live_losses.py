@@ -1,5 +1,6 @@
 """What the scheduler records when stages of a camera fail, or the folder of a source does."""
 
+import errno
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,6 +10,7 @@ import pytest
 
 from pipeline.config import RunConfig
 from pipeline.errors import DiskFull
+from pipeline.lifecycle import PreparedRun, build_manifest
 from pipeline.storage import RunFolder
 from pipeline.telemetry import SilentListener
 from tests.pipeline.scheduling.test_scheduler import GROWING
@@ -80,3 +82,31 @@ def test_a_folder_that_cannot_be_written_ends_only_its_own_source(
     assert not (tmp_path / "out" / "bad" / "manifest.json").exists()
     FaultyRun([good], tmp_path / "alone").go()
     assert outcome(tmp_path / "out" / "film") == outcome(tmp_path / "alone" / "film")
+
+
+def test_a_disconnected_disk_ends_only_its_own_source(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stale(*_: Any) -> None:
+        raise OSError(errno.ESTALE, "Stale file handle")
+
+    job = FaultyRun([film(tmp_path, "bad"), film(tmp_path)], tmp_path / "out")
+    monkeypatch.setattr(job.prepared[0].folder, "describe", stale)
+    error, good = job.go()
+    assert "was disconnected" in str(error)
+    assert good.exit_code == 0
+
+
+def test_files_that_are_deleted_before_the_end_are_losses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def emptied_before(prepared: PreparedRun, *more: Any) -> dict[str, Any]:
+        for path in prepared.folder.path.glob("[!.]*"):
+            path.unlink()
+        return build_manifest(prepared, *more)
+
+    monkeypatch.setattr("pipeline.cluster.stream_run.build_manifest", emptied_before)
+    (result,) = FaultyRun([film(tmp_path)], tmp_path / "out").go()
+    assert result.exit_code == 4
+    assert {why for _, why in result.losses} == {"it was deleted or moved during the run"}
+    assert all((result.folder / one["path"]).exists() for one in result.manifest["artifacts"])

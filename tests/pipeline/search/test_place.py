@@ -7,10 +7,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from PIL import Image
 
 import pipeline
 from pipeline.ask.evidence import _way
 from pipeline.search import Moment
+from pipeline.search.pictures import picture_at
 from pipeline.search.place import places_of
 from pipeline.search.search import TrackedObjects, _with_view
 from pipeline.storage import RunFolder
@@ -44,6 +46,21 @@ def test_a_time_is_in_the_nearest_place_of_its_shot(
     assert viewed(with_places(tmp_path, cut_s, [2, 2.5], [1, 1.5]), at_s).place == place
 
 
+def test_where_stretches_overlap_a_time_is_in_the_finished_one(tmp_path: Path) -> None:
+    with_places(tmp_path, 20, [1, 1.4, 1.8], [0.5, 1, 1.2, 1.4])
+    (tmp_path / "places" / "1").rename(tmp_path / "places" / "earlier-1")
+    run = pipeline.open(tmp_path)
+    assert [viewed(run, at_s).place for at_s in (0.6, 1.0, 1.2)] == ["earlier-1", 0, 0]
+
+
+def test_a_picture_of_the_storyboard_is_of_the_same_shot(tmp_path: Path) -> None:
+    run = with_places(tmp_path, 5.2, [1, 1.5])
+    Image.fromarray(np.array([[0, 255]], np.uint8)).save(tmp_path / "sheet.png")
+    cues = (f"00:00:0{s} --> …\nsheet.png#xywh={x},0,1,1\n" for x, s in enumerate((4.7, 5.2)))
+    (tmp_path / "storyboard.vtt").write_text("\n".join(cues), encoding="utf-8")
+    assert [picture_at(run, at_s).max() for at_s in (5.1, 5.2)] == [0, 255]
+
+
 def test_a_pose_is_not_interpolated_across_a_cut(tmp_path: Path) -> None:
     run = with_places(tmp_path, 2, [1.5, 2.1])
     np.testing.assert_allclose(viewed(run, 1.9).T_world_camera, run.cameras.T_world_camera[0])
@@ -56,6 +73,17 @@ def test_the_links_to_the_largest_place_open_as_the_run(tmp_path: Path) -> None:
     RunFolder(tmp_path).relist({"scene.glb": "scene", "places/1/scene.glb": "scene"})
     assert (tmp_path / "places/0/scene.glb").read_text() == "scene.glb"
     assert pipeline.open(tmp_path / "places" / "0").frames.num_rows == 1100
+
+
+def test_only_the_links_to_the_largest_place_are_renewed(tmp_path: Path) -> None:
+    with_places(tmp_path, 2, [2, 2.5], [1, 1.5])
+    (tmp_path / "places/0").mkdir()
+    (tmp_path / "places/0/stale.ply").symlink_to("../../stale.ply")
+    for name in ("scene.glb", "places/1/scene.glb", "places/0/scene.glb", "places/0/tour.mp4"):
+        (tmp_path / name).write_text(name)
+    RunFolder(tmp_path).relist({"scene.glb": "scene", "places/1/scene.glb": "scene"})
+    held = {path.name: path.read_text() for path in (tmp_path / "places/0").iterdir()}
+    assert held == {"scene.glb": "scene.glb", "tour.mp4": "places/0/tour.mp4"}
 
 
 def test_exports_that_a_resume_has_left_are_no_place(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 import fcntl
 import json
 import os
+import shutil
 import time
 from pathlib import Path
 
@@ -198,3 +199,22 @@ def test_a_folder_belongs_to_one_camera_and_process(tmp_path: Path) -> None:
     (tmp_path / "photos" / "a.jpg").touch()
     with pytest.raises(OutputError, match="is not the folder of a camera run with --split"):
         Recording(tmp_path / "photos", CAMERA)
+
+
+def test_a_recording_that_was_deleted_is_locked_again(yard: Recording) -> None:
+    make(yard)
+    shutil.rmtree(yard.path)
+    make(yard)
+    with pytest.raises(OutputError, match="another reel3d records"):
+        Recording(yard.path, CAMERA)
+
+
+def test_a_recording_that_was_replaced_is_left_to_its_new_process(tmp_path: Path) -> None:
+    first = Recording(tmp_path / "yard", CAMERA)
+    shutil.rmtree(first.path)
+    second = Recording(first.path, "rtsp://door/live")
+    with pytest.raises(OutputError, match="another reel3d records"):
+        first.new_part()
+    first.close()
+    assert Recording.is_of(second.path, "rtsp://door/live")
+    second.close()
