@@ -28,7 +28,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Uses the sensor's depth."""
 
-    version = 2
+    version = 3
     needs_given = "depth"
 
     def process(self, views: Views) -> DepthMaps:

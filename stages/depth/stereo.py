@@ -103,7 +103,7 @@ class StereoRaft(raft.Model):
 class Model(Stage[Config]):
     """Converts the disparity of each pair to depth."""
 
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 4
 
     @property
     def resources(self) -> Resources:

@@ -45,7 +45,7 @@ def in_units_of(views: Views, depth: Map, stage: Stage[Any], *, what: str, see: 
         see: What to check if the points disagree, for a warning.
 
     Raises:
-        PartNotMade: The scale cannot be estimated.
+        PartNotMade: The scale cannot be estimated, or no scale fits.
     """
     factors = units_per_m(views, depth, anchors_of(views), stage, what=what, see=see)
     depth *= factors.astype(np.float32)[:, None, None]
@@ -67,20 +67,23 @@ def units_per_m(
 
     They are equal, except for NaN where the points contradict a map.
     """
-    scale: float | None = 1.0
+    ratios, scale = ratios_of(depth, anchors), 1.0
     if views.scale == "arbitrary":
-        scale = one_scale(depth, anchors, seed=stage.context.seed)
-        if scale is None:
+        scale = _scale(depth, anchors, ratios, seed=stage.context.seed, what=what)
+        ratios = [scale * some for some in ratios]
+    wrong = _contradicted(ratios)
+    fitting = np.concatenate([*compress(ratios, ~wrong)])
+    residual = _residual(fitting) if len(fitting) else 0.0
+    if views.scale == "arbitrary":
+        if residual > CONTRADICTED:
             raise PartNotMade(
-                "the poses have arbitrary scale, and too few of their sparse points have depth "
-                f"from {what} to estimate its scale; use poses in meters (pose.model=given, with "
-                "pose.scale if their format has no unit), or depth.model=multiview"
+                f"at any scale, {what}'s depth and the sparse points differ by "
+                f"{100 * residual:.0f} % (median): check that no camera has frozen, and that they "
+                "are synchronized and calibrated; or use depth.model=multiview"
             )
         stage.measure("depth_units_per_m", scale)
         if not views.growing:
             stage.warn(f"lengths are not in meters: by {what}, one unit is {1 / scale:.4g} m")
-    ratios = ratios_of(depth, [some.divided(scale) for some in anchors])
-    wrong = _contradicted(ratios)
     if wrong.any():
         first_s, last_s = views.pts_ns[wrong][[0, -1]] / 1e9
         stage.warn(
@@ -88,9 +91,31 @@ def units_per_m(
             f"({first_s:.1f}-{last_s:.1f} s) and is left out there: a camera may have frozen, or "
             "the scale of the poses has drifted"
         )
-    if any(map(len, ratios)):
-        _report_agreement(list(compress(ratios, ~wrong)), stage, what=what, see=see)
+    if len(fitting):
+        _report_agreement([*compress(ratios, ~wrong)], residual, stage, what=what, see=see)
     return np.where(wrong, np.nan, scale)
+
+
+def _scale(
+    depth: Collection[Map], anchors: list[Anchors], ratios: list[Array], *, seed: int, what: str
+) -> float:
+    """Return the units per meter, by the views whose depth has the shape of their points.
+
+    Those of a camera that has frozen do not, and may be most of the views.
+    """
+    sound = [
+        len(some) >= LEAST_POINTS and _residual(some / np.median(some)) <= DOUBTFUL
+        for some in ratios
+    ]
+    used = sound if any(sound) else [True] * len(sound)
+    scale = one_scale(compress(depth, used), [*compress(anchors, used)], seed=seed)
+    if scale is None:
+        raise PartNotMade(
+            "the poses have arbitrary scale, and too few of their sparse points have depth "
+            f"from {what} to estimate its scale; use poses in meters (pose.model=given, with "
+            "pose.scale if their format has no unit), or depth.model=multiview"
+        )
+    return scale
 
 
 def _contradicted(ratios: list[Array]) -> Array:
@@ -99,9 +124,10 @@ def _contradicted(ratios: list[Array]) -> Array:
     return (own > CONTRADICTED) & (own <= DOUBTFUL).any()
 
 
-def _report_agreement(ratios: list[Array], stage: Stage[Any], *, what: str, see: str) -> None:
+def _report_agreement(
+    ratios: list[Array], residual: float, stage: Stage[Any], *, what: str, see: str
+) -> None:
     """Measure how well the depth of some views fits their points, and warn if it does not."""
-    residual = _residual(np.concatenate(ratios))
     stage.measure("alignment_residual_share", residual)
     if residual > DOUBTFUL:
         stage.warn(

@@ -88,6 +88,21 @@ def test_units_that_cannot_be_right_are_told(views: Views) -> None:
     )
 
 
+def test_the_scale_is_that_of_the_sound_maps_even_if_they_are_few(views: Views) -> None:
+    spoiled = views.depth.copy()
+    factors = np.random.default_rng(0).uniform(2, 4, spoiled[1:].shape)
+    spoiled[1:] *= factors.astype(np.float32)
+    depth, figures, _ = made(dataclasses.replace(resized(views, 2.0), depth=spoiled))
+    assert figures["depth_units_per_m"] == pytest.approx(2, rel=0.01)
+    assert np.isfinite(depth).any(axis=(1, 2)).tolist() == [True, False, False, False, False]
+
+
+def test_depth_that_fits_at_no_scale_is_refused(views: Views) -> None:
+    factors = np.exp(np.random.default_rng(0).normal(0, 1, views.depth.shape)).astype(np.float32)
+    with pytest.raises(PartNotMade, match=r"at any scale, .* no camera has frozen"):
+        made(dataclasses.replace(resized(views, 2.0), depth=views.depth * factors))
+
+
 def test_far_depth_may_be_left_out(views: Views) -> None:
     depth, _, _ = made(views, max_depth_m=2.5)
     near = views.depth <= 2.5
