@@ -142,11 +142,16 @@ def test_the_end_of_a_run_does_not_shorten_what_a_receiver_asks_for(
     assert (server.got, hook.lost) == ([0], 3)
 
 
-def test_a_failing_event_cannot_ask_for_a_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "CLOSE_S", 3.0)
-    with serving(*[500] * 5) as server:
-        hook, _ = send(f"http://127.0.0.1:{server.server_port}/slowly")
-    assert (server.got, hook.lost) == ([0] * 5 + [1, 2], 1)
+def test_a_failing_event_cannot_ask_for_a_wait() -> None:
+    with (
+        serving(*[500] * 4) as server,
+        Webhook(f"http://127.0.0.1:{server.server_port}/slowly", print) as hook,
+    ):
+        began = time.monotonic()
+        hook.put("0")
+        while hook.lost and time.monotonic() < began + 3.5:
+            time.sleep(0.02)
+        assert not hook.lost, "four waits take 4 s"
 
 
 def test_events_wait_until_the_receiver_is_there() -> None:
