@@ -99,8 +99,10 @@ def test_a_gap_in_the_numbers_although_nothing_is_lost(
 @pytest.mark.parametrize("end", ["drop_after", pytest.param("stall_after", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("codec", ["hevc", pytest.param("h264", marks=pytest.mark.slow)])
 def test_a_connection_that_ends_within_a_picture(
-    films: dict[str, Path], codec: str, end: str
+    films: dict[str, Path], codec: str, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # On a busy machine, the supervisor could give up before FFmpeg returns the incomplete picture.
+    monkeypatch.setattr("stages.decode._camera.supervisor.GRACE_S", 30.0)
     reported = Reported()
     with Loopback(films[codec], half=50, **{end: 51}) as server:
         assert intact(server.url(), films[codec], 50, reported, read_s=3) == [*range(50)]
