@@ -8,6 +8,9 @@ last frame of its clip. What is then late or missing is so for lack of depth, no
 
 With `--depth true`, the keyframes get their rendered depth; with `shared`, only at points that
 a keyframe nearby shows too. The second is what perfect matching of these keyframes would give.
+
+The last three columns are of the cloud that replaces these when the camera stops, here with the
+poses as they are.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from __future__ import annotations
 import argparse
 import os
 import time
+from dataclasses import replace
 from functools import cache
 
 from pipeline.native_threads import SETTINGS
@@ -58,27 +62,37 @@ def measure(name: str, kind: str, words: list[str]) -> list[float]:
     film, scene = filmed(name), FILMS[VARIED.get(name, name)](640)
     stages = live_stages(film.path, [*film.words, *words])
     true = cache(lambda frame: scene.depth(frame))
-    clouds, cpu_s, count = list[tuple[float, Array]](), 0.0, 0
-    for at_s, keyframes in growing_keyframes(film.path, stages):
-        if (views := stages["pose"].process(keyframes)) is None:
-            continue
+    spent_s = list[float]()
+
+    def cloud_of(views: Views) -> Array:
         scale, R, t = align_cameras(views.T_world_camera, film.T_world_camera[views.index])
         if kind == "estimated":
             start_s = time.process_time()
             depth = stages["depth"].process(views)
-            cpu_s += time.process_time() - start_s
+            spent_s.append(time.process_time() - start_s)
         else:
             maps = (np.stack([true(i) for i in views.index.tolist()]) / scale).astype(np.float32)
             depth = DepthMaps(depth=maps if kind == "true" else shared(views, maps))
         xyz = stages["fuse"].process(views, depth).xyz.astype(np.float64)
-        clouds.append((at_s + DELAY_S, Similarity(scale=scale, R=R, t=t)(xyz)))
-        count = len(views.index)
+        return Similarity(scale=scale, R=R, t=t)(xyz)
+
+    clouds, last = list[tuple[float, Array]](), None
+    for at_s, keyframes in growing_keyframes(film.path, stages):
+        if (views := stages["pose"].process(keyframes)) is not None:
+            clouds.append((at_s + DELAY_S, cloud_of(last := views)))
+    assert last is not None
+    cpu_ms = 1000 * sum(spent_s) / len(last.index)
+    finished = cloud_of(replace(last, growing=False, incremental=False))
     seconds = float(film.pts_s[-1]) - LAST_S
-    late_s = surface_delays(film, scene.scene.solids, clouds, seconds)
+    late_s, at_end_s = (
+        surface_delays(film, scene.scene.solids, some, seconds)
+        for some in (clouds, [(0.0, finished)])
+    )
     in_time, never = np.sum(late_s <= GRACE_S), np.isinf(late_s).sum()
-    score = cloud_score(clouds[-1][1], film.surface[film.first_s <= seconds], 0.05)
-    counts = [in_time, len(late_s) - in_time - never, never]
-    return [*counts, score.precision, score.f, 1000 * cpu_s / count]
+    seen = film.surface[film.first_s <= seconds]
+    live, end = (cloud_score(xyz, seen, 0.05) for xyz in (clouds[-1][1], finished))
+    growing = [in_time, len(late_s) - in_time - never, never, live.precision, live.f, cpu_ms]
+    return [*growing, np.isinf(at_end_s).sum(), end.precision, end.f]
 
 
 def main() -> None:
@@ -88,14 +102,16 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=[*FILMS, *VARIED], default=list(FILMS))
     parser.add_argument("--depth", choices=("estimated", "shared", "true"), default="estimated")
     options = parser.parse_args()
-    print("| film | in time | late | never | precision | F | CPU ms of depth a keyframe |")
-    print("|---" * 7 + "|")
-    row = "| {} | {:.0f} | {:.0f} | {:.0f} | {:.3f} | {:.3f} | {:.0f} |"
+    growing = "in time | late | never | precision | F | CPU ms of depth a keyframe"
+    print(f"| film | {growing} | finished: missing | precision | F |")
+    print("|---" * 10 + "|")
+    row = "| {} | {:.0f} | {:.0f} | {:.0f} | {:.3f} | {:.3f} | {:.0f} | {:.0f} | {:.3f} | {:.3f} |"
     results = []
     for name in options.only:
         results.append(measure(name, options.depth, options.words))
         print(row.format(name, *results[-1]), flush=True)
-    print(row.format("all", *np.sum(results, axis=0)[:3], *np.mean(results, axis=0)[3:]))
+    is_count = np.isin(np.arange(9), (0, 1, 2, 6))
+    print(row.format("all", *np.where(is_count, np.sum(results, 0), np.mean(results, 0))))
 
 
 if __name__ == "__main__":

@@ -11,10 +11,11 @@ without texture stay unknown.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 import cv2
 import numpy as np
+from pydantic import Field
 
 from pipeline.contract import Context, DepthMaps, Stage, Views
 from stages._geometry.advance import advance
@@ -28,16 +29,33 @@ __all__ = ["Config", "Model"]
 FAST = 0.15
 """`advance` among the sparse points from which only adjacent views have much in common. Measured on
 two drives: `QUICK` keeps a third to a half more of the houses."""
+HIGH = Effort(
+    sweep_px=320,
+    sweep_step_px=2.0,
+    sweep_reach=0.7,
+    nearer=True,
+    rounds=((4, 4), (2,)),
+    by_images=True,
+    tolerance=1.25,
+    ground=True,
+)
+"""Measured against the default `Effort` in `benchmarks/README.md`."""
 
 
 class Config(PhotometricOptions):
     """Options of `depth/multiview`."""
 
+    quality: Literal["standard", "high"] | None = Field(
+        None,
+        description="of a finished place; high gives sharper edges and near things without "
+        "features; unset: standard, or high for a place that has grown",
+    )
+
 
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 13
+    version: ClassVar[int] = 14
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -68,11 +86,11 @@ class Model(Stage[Config]):
 
     def _effort(self, views: Views) -> Effort:
         """Return that of a finished place; one that has grown is to keep what it showed."""
-        if not self.context.grows:
+        if (self.config.quality or ("high" if self.context.grows else "standard")) == "standard":
             return Effort()
         rig = Rig.of(views)
         depths = np.concatenate([rig.depths(i) for i in range(len(rig.K))])
-        return QUICK if advance(views.T_world_camera, depths) > FAST else Effort(ground=True)
+        return QUICK if advance(views.T_world_camera, depths) > FAST else HIGH
 
     def _estimator(self, options: PhotometricOptions, effort: Effort) -> PhotometricDepth:
         return PhotometricDepth(

@@ -27,7 +27,7 @@ class Config(Options):
     """Options of `depth/plane_sweep`."""
 
     neighbors: int = Field(4, ge=1, le=16, description="views to match each view with")
-    planes: int = Field(64, ge=8, le=256, description="inverse depths to try")
+    planes: int = Field(64, ge=8, le=256, description="inverse depths among the sparse points")
     side: int = Field(320, ge=32, le=4096, description="longer side to match at, px")
     min_correlation: float = Field(
         0.3, ge=-1, le=1, description="minimum correlation of a pixel's windows"
@@ -40,7 +40,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Sweeps planes through each view's neighbors."""
 
-    version: ClassVar[int] = 5
+    version: ClassVar[int] = 6
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -80,8 +80,9 @@ class Model(Stage[Config]):
 
         def one(i: int) -> None:
             if i in rows or i not in known:
-                planes = self.config.planes
-                known[i] = Estimates(sweep(rig, i, neighbors[i], small, scale, planes, max_cost))
+                planes, grows = self.config.planes, self.context.grows
+                swept = sweep(rig, i, neighbors[i], small, scale, planes, max_cost, nearer=grows)
+                known[i] = Estimates(swept)
             found = known[i].alone
             enlarge(found, np.divide(found.shape[::-1], (width, height)), SURFACE_STEP, near[i])
 

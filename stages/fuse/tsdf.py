@@ -36,6 +36,9 @@ GROWING_NEAR = 2.0
 MIN_VIEWS, GROWING_MIN_VIEWS = 3.0, 1.0
 """Number of views that must have seen a surface. That of a growing place need not wait for a second
 depth map: each is already confirmed by the views beside it."""
+GROWN_MIN_VIEWS = 2.0
+"""The same once it is finished. Measured on nine films: 103 of 1063 surfaces are missing, with 3
+128. With 1, three times as many points are more than 20 cm off."""
 FAST = 0.3
 """`advance` of a grown place from which what is near is in a single depth map. Measured: a walk
 through rooms 0.16, drives at 5 and 12 m/s 0.47 and 0.84."""
@@ -64,7 +67,8 @@ class Config(Options):
         ge=1,
         le=100,
         description="leave out surface seen in fewer views; unset: "
-        f"{MIN_VIEWS:g}, or {GROWING_MIN_VIEWS:g} while a place grows, and after a fast drive",
+        f"{MIN_VIEWS:g}; {GROWING_MIN_VIEWS:g} while a place grows, then {GROWN_MIN_VIEWS:g} "
+        "unless it was a fast drive",
     )
     min_component: int = Field(
         200, ge=0, description="leave out pieces of the mesh with fewer triangles"
@@ -74,7 +78,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Hashed blocks of voxels on the CPU."""
 
-    version: ClassVar[int] = 5
+    version: ClassVar[int] = 6
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -131,7 +135,8 @@ class Model(Stage[Config]):
             grid, self._voxel = self._integrate(views, depth, voxel, farthest, reliable), voxel
         self._grown = grid if views.growing else None
         count = len(views.images)
-        unset = GROWING_MIN_VIEWS if views.incremental or fast else MIN_VIEWS
+        finished = GROWN_MIN_VIEWS if self.context.grows else MIN_VIEWS
+        unset = GROWING_MIN_VIEWS if views.incremental or fast else finished
         least = min(self.config.min_views or unset, float(count))
         points = self._points(grid, least)
         self.progress(count + 1, count + 1)

@@ -24,6 +24,7 @@ QUICK = Effort(
     sweep_px=320,
     sweep_step_px=2.3,
     sweep_reach=0.7,
+    nearer=True,
     adjacent=True,
     unseen_cost=70,
     rounds=((4,), (2,)),

@@ -16,7 +16,7 @@ import numpy.typing as npt
 from pipeline.contract import Views
 from stages._geometry.transforms import invert
 
-__all__ = ["Rig", "choose_neighbors"]
+__all__ = ["MARGIN", "Rig", "choose_neighbors"]
 
 Floats = npt.NDArray[np.float64]
 
@@ -31,6 +31,8 @@ LEAST_SHARED = 8
 """Sparse points that two views must share to be compared."""
 LEAST_ANGLE_DEG = 0.1
 """Below this angle a pair has no usable baseline: 0.1 degrees are about 1 px of parallax."""
+MARGIN = 1.25
+"""Factor by which the search for depth goes nearer than what is known to be in a view."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +104,7 @@ class Rig:
         if len(z) < LEAST_SHARED:
             return 0.0, 0.0
         near, far = np.percentile(z, [1, 99])
-        return 0.6 / far, 1.25 / near
+        return 0.6 / far, MARGIN / near
 
 
 def choose_neighbors(rig: Rig, count: int) -> list[list[int]]:

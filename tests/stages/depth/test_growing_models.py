@@ -60,7 +60,9 @@ class Grown:
 
 def calls_of(module: Any, name: str, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     calls, function = list[Any](), getattr(module, name)
-    monkeypatch.setattr(module, name, lambda *given: calls.append(given) or function(*given))
+    monkeypatch.setattr(
+        module, name, lambda *given, **named: calls.append(given) or function(*given, **named)
+    )
     return calls
 
 

@@ -174,6 +174,17 @@ def test_depth_without_agreement_is_refused(views: Views, depth: np.ndarray) -> 
     )
 
 
+def test_a_grown_place_keeps_what_two_views_saw(views: Views, depth: np.ndarray) -> None:
+    stage = tsdf.Model(tsdf.Config())
+    stage.open(Context(grows=True))
+    few = np.full_like(depth, np.nan)
+    few[0] = depth[0]
+    with pytest.raises(PartNotMade, match="that 2 views agree on"):
+        stage.process(views=views, depth=DepthMaps(depth=few))
+    few[1] = depth[1]
+    assert len(stage.process(views=views, depth=DepthMaps(depth=few)).xyz) > 1000
+
+
 def test_the_surface_is_that_of_open3d(views: Views, depth: np.ndarray) -> None:
     import open3d as o3d
 
