@@ -33,7 +33,7 @@ HIGH = Effort(
     sweep_px=320,
     sweep_step_px=2.0,
     sweep_reach=0.7,
-    nearer=True,
+    probe=True,
     rounds=((4, 4), (2,)),
     by_images=True,
     tolerance=1.25,
@@ -47,8 +47,8 @@ class Config(PhotometricOptions):
 
     quality: Literal["standard", "high"] | None = Field(
         None,
-        description="of a finished place; high gives sharper edges and near things without "
-        "features; unset: standard, or high for a place that has grown",
+        description="of a finished place; high gives sharper edges, and things without features "
+        "far from the rest; unset: standard, or high for a place that has grown",
     )
 
 

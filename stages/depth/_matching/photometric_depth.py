@@ -78,8 +78,8 @@ class Effort:
     """Image motion from one plane of the sweep to the next."""
     sweep_reach: float = 0.0
     """Share of the way from the center of the image to its corners up to which that step holds."""
-    nearer: bool = False
-    """Whether the sweep looks for surfaces in front of the sparse points."""
+    probe: bool = False
+    """Whether the sweep looks for surfaces outside the range of the sparse points."""
     adjacent: bool = False
     """Whether the sweep uses only the view before and the view after, instead of the
     `SWEEP_NEIGHBORS` best. They have the most in common with a view."""
@@ -286,7 +286,7 @@ class _Matcher:
             step_px=effort.sweep_step_px,
             unseen_cost=effort.unseen_cost,
             reach=effort.sweep_reach,
-            nearer=effort.nearer,
+            probe=effort.probe,
         )
         if not swept.all():
             return near

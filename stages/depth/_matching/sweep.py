@@ -26,7 +26,6 @@ from stages._kernels.simd import (
     store,
     where,
 )
-from stages.depth._matching.consistency import drop_speckles
 from stages.depth._matching.rig import MARGIN, Rig
 
 __all__ = ["SURFACE_STEP", "WORST", "enlarge", "shrink", "sweep"]
@@ -47,16 +46,17 @@ STEP_COST, JUMP_COST = 40, 200
 against 12 and 60: a bowl with little texture keeps a seventh more pixels, a room loses none."""
 UNREACHABLE = np.int16(4000)
 """Cost of a path through a plane that does not exist."""
-PROBE_PX, PROBE_PLANES = 80, 64
-"""Longer side of the images, and maximum number of planes, in the search for nearer surfaces."""
-PROBE_REACH = 3.0
-"""Factor by which these may be nearer than the range of the sparse points."""
+PROBE_PX, PROBE_PLANES, PROBE_REACH = 80, 64, 0.7
+"""Longer side of the images, maximum number of planes, and `reach` of the coarse sweep that looks
+for surfaces outside the range of the sparse points."""
+PROBE_NEARER, PROBE_FARTHER = 3.0, 10.0
+"""Factors by which it goes beyond that range."""
 PROBE_COST, PROBE_LEAD = 35, 5
-"""Their maximum cost, and by how much it must be below that of any depth within the range.
+"""Maximum cost of such a surface, and by how much it must be below that of any depth in the range.
 Measured on six films and five real clips: with 45 and 15, as much is found, and false surfaces
-lengthen the range more often."""
-PROBE_SHARE, PROBE_STEP = 0.004, 0.1
-"""Minimum share of the image that one covers, and largest relative step between its pixels."""
+widen the range more often."""
+PROBE_SHARE = 0.004
+"""Minimum share of the image that it covers."""
 
 
 def _costs(image, others, A, b, planes, unseen=WORST) -> npt.NDArray[np.uint8]:
@@ -269,11 +269,14 @@ def _travel_px(A, b, shape, lowest: float, highest: float, reach: float = 0.0) -
     return float(min(np.linalg.norm(ends[1] - ends[0], axis=1).max(), max(shape)))
 
 
-def _nearest_surface(image, others, A, b, lowest: float, highest: float, unseen: int) -> float:
-    """Return the largest inverse depth of surfaces nearer than `highest`; 0 without any.
+def _range_of_surfaces(
+    image, others, A, b, lowest: float, highest: float, unseen: int
+) -> tuple[float, float]:
+    """Return a range of inverse depths, widened to the surfaces that are found outside it.
 
-    What is near and faintly textured has no sparse points. A coarse sweep over a longer range finds
-    it in a fraction of the time (as in Rothermel et al. 2012). The arguments are those of `_costs`.
+    What is faintly textured has no sparse points, nor has what is too far to be triangulated. A
+    coarse sweep over a longer range finds it in a fraction of the time. The arguments are those of
+    `_costs`.
     """
     rows, columns = image.shape
     share = min(PROBE_PX / max(rows, columns), 1.0)
@@ -281,16 +284,21 @@ def _nearest_surface(image, others, A, b, lowest: float, highest: float, unseen:
     factors = np.array([size[0] / columns, size[1] / rows, 1], np.float32)
     image, others = shrink(image, size), np.stack([shrink(other, size) for other in others])
     A, b = factors[:, None] * A / factors, factors * b
-    travel_px = _travel_px(A, b, image.shape, lowest, PROBE_REACH * highest, 0.7)
-    count = int(np.clip(np.ceil(1 + travel_px), LEAST_PLANES, PROBE_PLANES))
-    planes = np.linspace(lowest, PROBE_REACH * highest, count, dtype=np.float32)
+    ends = lowest / PROBE_FARTHER, highest * PROBE_NEARER
+    count = np.ceil(1 + _travel_px(A, b, image.shape, *ends, PROBE_REACH))
+    planes = np.linspace(*ends, int(np.clip(count, LEAST_PLANES, PROBE_PLANES)), dtype=np.float32)
     cost = _costs(image, others, A, b, planes, unseen)
     best = _aggregate(cost, image).argmin(axis=0)
     least = np.take_along_axis(cost, best[None], axis=0)[0].astype(np.int16)
-    clear = (least <= PROBE_COST) & (least + PROBE_LEAD <= cost[planes <= highest].min(axis=0))
-    near = np.where(clear, planes[best], np.float32(0))
-    near = drop_speckles(near, round(PROBE_SHARE * near.size), PROBE_STEP)
-    return float(np.percentile(near[near > 0], 95)) if near.any() else 0.0
+    within = cost[(planes >= lowest) & (planes <= highest)].min(axis=0, initial=WORST)
+    found = np.where(least <= np.minimum(within - np.int16(PROBE_LEAD), PROBE_COST), best, -1)
+    found = cv2.filterSpeckles(found.astype(np.int16), -1, round(PROBE_SHARE * found.size), 2)[0]
+    outside = planes[found[found >= 0]]
+    if len(far := outside[outside < lowest]):
+        lowest = max(float(np.percentile(far, 5) - (planes[1] - planes[0])), ends[0])
+    if len(near := outside[outside > highest]):
+        highest = MARGIN * float(np.percentile(near, 95))
+    return lowest, highest
 
 
 def sweep(
@@ -304,7 +312,7 @@ def sweep(
     step_px: float = 1.0,
     unseen_cost: int = WORST,
     reach: float = 0.0,
-    nearer: bool = False,
+    probe: bool = False,
 ) -> npt.NDArray[np.float32]:
     """Return the inverse depth of view i at the size of the `small` gray images; 0 unknown.
 
@@ -321,8 +329,8 @@ def sweep(
             in the second best one.
         reach: Up to which share of the way from the center to the corners `step_px` holds. When
             the camera moves ahead, the center hardly moves.
-        nearer: Whether to look for surfaces in front of the sparse points. These get planes in
-            addition to `planes`.
+        probe: Whether to look for surfaces outside the range of the sparse points. These get
+            planes in addition to `planes`.
     """
     image = small[i]
     if not neighbors:
@@ -336,9 +344,10 @@ def sweep(
     # Gray values centered at zero keep the sums small, and so their differences accurate.
     centered = image - np.float32(128)
     others = np.stack([small[j] for j in neighbors]) - np.float32(128)
-    if nearer and (found := _nearest_surface(centered, others, A, b, lowest, highest, unseen_cost)):
-        planes = round(planes * (MARGIN * found - lowest) / (highest - lowest))
-        highest = MARGIN * found
+    if probe:
+        span = highest - lowest
+        lowest, highest = _range_of_surfaces(centered, others, A, b, lowest, highest, unseen_cost)
+        planes = round(planes * (highest - lowest) / span)
     wanted = 1 + _travel_px(A, b, image.shape, lowest, highest, reach) / step_px
     count = int(np.clip(np.ceil(wanted), min(LEAST_PLANES, planes), planes))
     steps = np.linspace(lowest, highest, count, dtype=np.float32)

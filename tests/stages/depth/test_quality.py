@@ -1,6 +1,7 @@
 """What the depth of a grown place, and of a file in high quality, has beyond the standard."""
 
 from dataclasses import replace
+from typing import Any
 
 import cv2
 import numpy as np
@@ -74,18 +75,30 @@ def test_what_is_nearer_than_all_sparse_points_has_depth(
     assert np.mean(error < 0.03) > 0.6
 
 
-def test_no_planes_are_added_where_nothing_is_nearer(
+@pytest.mark.parametrize(("factor", "right"), [(2, 0.6), (100, 0)])
+def test_what_is_beyond_all_sparse_points_is_right_or_unknown(
+    views: Views, factor: float, right: float
+) -> None:
+    """As through a window. What remains wrong is its rim."""
+    shown, board = with_board(views, factor / Rig.of(views).inverse_depth_range(3)[0])
+    error = np.abs(depth_of(shown, grows=True) / board - 1)[np.isfinite(board)]
+    assert np.mean(error < 0.05) >= right
+    assert np.mean(error > 0.1) < 0.1
+
+
+def test_the_range_stays_where_nothing_is_outside_it(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found, search = list[float](), sweep._nearest_surface
+    kept, search = list[bool](), sweep._range_of_surfaces
 
-    def noted(*arguments: object) -> float:
-        found.append(search(*arguments))  # pyright: ignore[reportArgumentType]
-        return found[-1]
+    def noted(*arguments: Any) -> tuple[float, float]:
+        found = search(*arguments)
+        kept.append(found == arguments[4:6])
+        return found
 
-    monkeypatch.setattr(sweep, "_nearest_surface", noted)
+    monkeypatch.setattr(sweep, "_range_of_surfaces", noted)
     depth_of(replace(views, incremental=True), grows=True)
-    assert found == [0] * len(FRAMES)
+    assert kept == [True] * len(FRAMES)
 
 
 def test_high_quality_has_fewer_wrong_pixels_and_files_ask_for_it(
