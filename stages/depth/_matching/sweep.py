@@ -330,7 +330,7 @@ def sweep(
         reach: Up to which share of the way from the center to the corners `step_px` holds. When
             the camera moves ahead, the center hardly moves.
         probe: Whether to look for surfaces outside the range of the sparse points. These get
-            planes in addition to `planes`.
+            planes in addition to `planes`. With a `max_cost`, what may be farther yet is dropped.
     """
     image = small[i]
     if not neighbors:
@@ -354,6 +354,9 @@ def sweep(
     cost = _costs(centered, others, A, b, steps, unseen_cost)
     out = np.empty(image.shape, np.float32)
     _pick(_aggregate(cost, image), cost, steps, max_cost, out)
+    if probe and max_cost < WORST:
+        # The farthest plane is also the best one for the sky.
+        out[out <= steps[0]] = 0
     return out
 
 

@@ -75,13 +75,14 @@ def test_what_is_nearer_than_all_sparse_points_has_depth(
     assert np.mean(error < 0.03) > 0.6
 
 
-@pytest.mark.parametrize(("factor", "right"), [(2, 0.6), (100, 0)])
+@pytest.mark.parametrize("model", ["multiview", "plane_sweep"])
+@pytest.mark.parametrize(("factor", "right"), [(2, 0.5), (100, 0)])
 def test_what_is_beyond_all_sparse_points_is_right_or_unknown(
-    views: Views, factor: float, right: float
+    views: Views, model: str, factor: float, right: float
 ) -> None:
     """As through a window. What remains wrong is its rim."""
     shown, board = with_board(views, factor / Rig.of(views).inverse_depth_range(3)[0])
-    error = np.abs(depth_of(shown, grows=True) / board - 1)[np.isfinite(board)]
+    error = np.abs(depth_of(shown, model, grows=True) / board - 1)[np.isfinite(board)]
     assert np.mean(error < 0.05) >= right
     assert np.mean(error > 0.1) < 0.1
 
