@@ -81,7 +81,10 @@ class Model(Stage[Config]):
         def one(i: int) -> None:
             if i in rows or i not in known:
                 planes, grows = self.config.planes, self.context.grows
-                swept = sweep(rig, i, neighbors[i], small, scale, planes, max_cost, probe=grows)
+                mask = None if views.masks is None else views.masks[i]
+                swept = sweep(
+                    rig, i, neighbors[i], small, scale, planes, max_cost, probe=grows, mask=mask
+                )
                 known[i] = Estimates(swept)
             found = known[i].alone
             enlarge(found, np.divide(found.shape[::-1], (width, height)), SURFACE_STEP, near[i])

@@ -173,7 +173,7 @@ class PhotometricDepth:
         """
         rig = Rig.of(views)
         neighbors = neighbors_or_reason(rig, views.images, self._options.neighbors)
-        matcher = _Matcher(rig, neighbors, views.images, self._effort)
+        matcher = _Matcher(rig, neighbors, views, self._effort)
         every = range(len(views.images))
         new = [i for i in rows if i not in known or known[i].compared is None]
         others = [i for i in every if i not in known and i not in new]
@@ -247,9 +247,8 @@ class PhotometricDepth:
 class _Matcher:
     """The views at working size, and the steps that estimate the inverse depth of one of them."""
 
-    def __init__(
-        self, rig: Rig, neighbors: list[list[int]], images: npt.NDArray[np.uint8], effort: Effort
-    ) -> None:
+    def __init__(self, rig: Rig, neighbors: list[list[int]], views: Views, effort: Effort) -> None:
+        images, self._masks = views.images, views.masks
         self.rig, self.neighbors, self._effort = rig, neighbors, effort
         rows, columns = _working_size(*images.shape[1:3])
         self.scale = columns / images.shape[2]
@@ -287,6 +286,7 @@ class _Matcher:
             unseen_cost=effort.unseen_cost,
             reach=effort.sweep_reach,
             probe=effort.probe,
+            mask=None if self._masks is None else self._masks[i],
         )
         if not swept.all():
             return near

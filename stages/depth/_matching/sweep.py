@@ -270,13 +270,13 @@ def _travel_px(A, b, shape, lowest: float, highest: float, reach: float = 0.0) -
 
 
 def _range_of_surfaces(
-    image, others, A, b, lowest: float, highest: float, unseen: int
+    image, others, A, b, lowest: float, highest: float, unseen: int, mask: Array | None
 ) -> tuple[float, float]:
     """Return a range of inverse depths, widened to the surfaces that are found outside it.
 
     What is faintly textured has no sparse points, nor has what is too far to be triangulated. A
-    coarse sweep over a longer range finds it in a fraction of the time. The arguments are those of
-    `_costs`.
+    coarse sweep over a longer range finds it in a fraction of the time. Pixels in the `mask` do not
+    count; the other arguments are those of `_costs`.
     """
     rows, columns = image.shape
     share = min(PROBE_PX / max(rows, columns), 1.0)
@@ -292,6 +292,9 @@ def _range_of_surfaces(
     least = np.take_along_axis(cost, best[None], axis=0)[0].astype(np.int16)
     within = cost[(planes >= lowest) & (planes <= highest)].min(axis=0, initial=WORST)
     found = np.where(least <= np.minimum(within - np.int16(PROBE_LEAD), PROBE_COST), best, -1)
+    if mask is not None:
+        masked = shrink(mask.astype(np.float32), size)
+        found[cv2.dilate(masked, np.ones((SIDE, SIDE), np.uint8)) > 0] = -1
     found = cv2.filterSpeckles(found.astype(np.int16), -1, round(PROBE_SHARE * found.size), 2)[0]
     outside = planes[found[found >= 0]]
     if len(far := outside[outside < lowest]):
@@ -313,6 +316,7 @@ def sweep(
     unseen_cost: int = WORST,
     reach: float = 0.0,
     probe: bool = False,
+    mask: npt.NDArray[np.bool_] | None = None,
 ) -> npt.NDArray[np.float32]:
     """Return the inverse depth of view i at the size of the `small` gray images; 0 unknown.
 
@@ -331,6 +335,7 @@ def sweep(
             the camera moves ahead, the center hardly moves.
         probe: Whether to look for surfaces outside the range of the sparse points. These get
             planes in addition to `planes`. With a `max_cost`, what may be farther yet is dropped.
+        mask: Where in view i no such surfaces are looked for, [H, W] at any size.
     """
     image = small[i]
     if not neighbors:
@@ -346,7 +351,9 @@ def sweep(
     others = np.stack([small[j] for j in neighbors]) - np.float32(128)
     if probe:
         span = highest - lowest
-        lowest, highest = _range_of_surfaces(centered, others, A, b, lowest, highest, unseen_cost)
+        lowest, highest = _range_of_surfaces(
+            centered, others, A, b, lowest, highest, unseen_cost, mask
+        )
         planes = round(planes * (highest - lowest) / span)
     wanted = 1 + _travel_px(A, b, image.shape, lowest, highest, reach) / step_px
     count = int(np.clip(np.ceil(wanted), min(LEAST_PLANES, planes), planes))

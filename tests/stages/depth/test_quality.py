@@ -87,7 +87,7 @@ def test_what_is_beyond_all_sparse_points_is_right_or_unknown(
     assert np.mean(error > 0.1) < 0.1
 
 
-def test_the_range_stays_where_nothing_is_outside_it(
+def test_the_range_stays_where_only_a_moving_thing_is_outside_it(
     views: Views, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kept, search = list[bool](), sweep._range_of_surfaces
@@ -98,7 +98,8 @@ def test_the_range_stays_where_nothing_is_outside_it(
         return found
 
     monkeypatch.setattr(sweep, "_range_of_surfaces", noted)
-    depth_of(replace(views, incremental=True), grows=True)
+    shown, board = with_board(views, 0.6 / Rig.of(views).inverse_depth_range(3)[1])
+    depth_of(replace(shown, incremental=True, masks=np.isfinite(board)), grows=True)
     assert kept == [True] * len(FRAMES)
 
 
