@@ -20,7 +20,7 @@ from stages.depth._growing.growing_depth import GrowingDepth
 from stages.depth._matching.filter import agreement, depth_maps, neighbors_or_reason, unmasked
 from stages.depth._matching.photometric_depth import Estimates
 from stages.depth._matching.rig import Rig
-from stages.depth._matching.sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
+from stages.depth._matching.sweep import SURFACE_STEP, WORST, enlarge, reduced_size, shrink, sweep
 
 
 class Config(Options):
@@ -72,8 +72,7 @@ class Model(Stage[Config]):
         rig = Rig.of(views)
         neighbors = neighbors_or_reason(rig, views.images, self.config.neighbors)
         count, height, width = views.images.shape[:3]
-        scale = min(self.config.side / max(height, width), 1.0)
-        size = (max(round(width * scale), 8), max(round(height * scale), 8))
+        scale, size = reduced_size(height, width, self.config.side)
         small = [shrink(cv2.cvtColor(image, cv2.COLOR_RGB2GRAY), size) for image in views.images]
         max_cost = min(round(WORST * (1 - self.config.min_correlation)), WORST)
         near = np.empty((count, height, width), np.float32)

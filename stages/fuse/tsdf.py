@@ -37,8 +37,8 @@ MIN_VIEWS, GROWING_MIN_VIEWS = 3.0, 1.0
 """Number of views that must have seen a surface. That of a growing place need not wait for a second
 depth map: each is already confirmed by the views beside it."""
 GROWN_MIN_VIEWS = 2.0
-"""The same once it is finished. Measured on nine films: 103 of 1063 surfaces are missing, with 3
-128. With 1, three times as many points are more than 20 cm off."""
+"""The same once it is finished. Measured on nine films: a fifth fewer surfaces are missing than
+with 3. With 1, three times as many points are more than 20 cm off."""
 FAST = 0.3
 """`advance` of a grown place from which what is near is in a single depth map. Measured: a walk
 through rooms 0.16, drives at 5 and 12 m/s 0.47 and 0.84."""

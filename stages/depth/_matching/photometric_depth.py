@@ -27,7 +27,7 @@ from stages.depth._matching.refine import SUPPORT, expected_error, refine, trust
 from stages.depth._matching.rig import Rig
 from stages.depth._matching.scene_planes import continued, find_planes
 from stages.depth._matching.selection import best_matching, sides_of_edges
-from stages.depth._matching.sweep import SURFACE_STEP, WORST, enlarge, shrink, sweep
+from stages.depth._matching.sweep import SURFACE_STEP, WORST, enlarge, reduced_size, shrink, sweep
 
 __all__ = ["Effort", "Estimates", "PhotometricDepth", "PhotometricOptions"]
 
@@ -256,8 +256,7 @@ class _Matcher:
             cv2.resize(im, (columns, rows), interpolation=cv2.INTER_AREA) for im in images
         ]
         self._gray = gray_with_contrast(self._colors)
-        share = min(effort.sweep_px / max(rows, columns), 1.0)
-        size = (max(round(columns * share), 8), max(round(rows * share), 8))
+        share, size = reduced_size(rows, columns, effort.sweep_px)
         self._small, self._small_scale = [shrink(im, size) for im in self._gray], share * self.scale
 
     def enough(self, i: int, votes: int) -> int:

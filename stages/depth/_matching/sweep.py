@@ -28,7 +28,7 @@ from stages._kernels.simd import (
 )
 from stages.depth._matching.rig import MARGIN, Rig
 
-__all__ = ["SURFACE_STEP", "WORST", "enlarge", "shrink", "sweep"]
+__all__ = ["SURFACE_STEP", "WORST", "enlarge", "reduced_size", "shrink", "sweep"]
 
 RADIUS = 2
 """Radius of the matching window of 5x5 px."""
@@ -248,6 +248,12 @@ def _pick(total, cost, planes, max_cost, out):
             out[y, x] = 0 if cost[best, y, x] > max_cost else near
 
 
+def reduced_size(rows: int, columns: int, side_px: int) -> tuple[float, tuple[int, int]]:
+    """Return the scale, and (columns, rows), at which the longer side is at most `side_px`."""
+    scale = min(side_px / max(rows, columns), 1.0)
+    return scale, (max(round(columns * scale), 8), max(round(rows * scale), 8))
+
+
 def shrink(image: Array, size: tuple[int, int]) -> npt.NDArray[np.float32]:
     """Resize a gray image to (columns, rows), float32."""
     return cv2.resize(image, size, interpolation=cv2.INTER_AREA).astype(np.float32)
@@ -279,8 +285,7 @@ def _range_of_surfaces(
     count; the other arguments are those of `_costs`.
     """
     rows, columns = image.shape
-    share = min(PROBE_PX / max(rows, columns), 1.0)
-    size = max(round(columns * share), 8), max(round(rows * share), 8)
+    _, size = reduced_size(rows, columns, PROBE_PX)
     factors = np.array([size[0] / columns, size[1] / rows, 1], np.float32)
     image, others = shrink(image, size), np.stack([shrink(other, size) for other in others])
     A, b = factors[:, None] * A / factors, factors * b
