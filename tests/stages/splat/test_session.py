@@ -19,7 +19,7 @@ from stages.splat import _session
 from stages.splat._cpu import CpuBackend
 from stages.splat._train import Trainer
 from stages.splat.cpu import Config, Model
-from tests.stages.splat.test_training import arrays, room, train
+from tests.stages.splat.test_training import arrays, room, stage_of, train
 from tests.support.full_disk import file_size_limit
 
 
@@ -34,8 +34,7 @@ def interrupt(folder, at, v=None, **options):
         if isinstance(event, Progress) and event.done >= at:
             raise Interrupted
 
-    config = {"seconds": 600, "gaussians": 6000, "steps": 60, **options}
-    stage = Model(Config(**config))
+    stage = stage_of(**options)
     stage.open(Context(threads=2, folder=folder, report=report))
     try:
         with pytest.raises(Interrupted):

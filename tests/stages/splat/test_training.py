@@ -12,7 +12,7 @@ import pytest
 import torch
 
 from pipeline.contract import Context, Metric, Progress, Views, Warn
-from pipeline.contract.stage import find
+from pipeline.contract.stage import find, options_of
 from pipeline.errors import PartNotMade
 from stages._gaussians.draw import draw
 from stages._geometry.transforms import invert, scale_intrinsics
@@ -59,11 +59,15 @@ def first(count: int) -> Views:
     return replace(v, **{f: getattr(v, f)[:count] for f in fields}, candidates=count)
 
 
+def stage_of(model="cpu", **options):
+    """Return a stage with a small budget."""
+    config = {"seconds": 600, "gaussians": 6000, "steps": 60, **options}
+    return find("splat", model)(options_of("splat", model)(**config))
+
+
 def train(v: Views, *, threads=2, seed=0, folder=None, points=None, share=1.0, **options):
     """Train; return the splats, the metrics and the warnings."""
-    model = find("splat", "cpu")
-    config = {"seconds": 600, "gaussians": 6000, "steps": 60, **options}
-    stage = model(model.__orig_bases__[0].__args__[0](**config))
+    stage = stage_of(**options)
     events = []
     context = Context(threads=threads, seed=seed, folder=folder, report=events.append, share=share)
     stage.open(context)
@@ -316,8 +320,7 @@ def test_noise_has_the_shape_of_the_splat():
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="there is a GPU")
 def test_without_a_gpu_the_cuda_model_says_what_to_do():
-    model = find("splat", "cuda")
-    stage = model(model.__orig_bases__[0].__args__[0]())
+    stage = stage_of("cuda")
     with pytest.raises(PartNotMade, match=r"NVIDIA GPU, but torch finds none.*train on the CPU"):
         stage.open(Context())
     stage.close()
