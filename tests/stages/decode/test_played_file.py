@@ -1,5 +1,7 @@
 """A file played as a camera: the same frames as from the file, each when it is due."""
 
+import math
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -11,6 +13,7 @@ import pytest
 
 from pipeline.contract import Metric
 from pipeline.errors import SourceError
+from stages.decode._camera import played_file
 from stages.decode._video.decoder import PictureDecoder
 from tests.support.media import Reported, numbered, read, write_video
 
@@ -58,6 +61,10 @@ def test_frames_are_those_of_the_file_at_its_real_speed(tmp_path: Path) -> None:
 def test_a_segment_ends_at_a_long_gap_of_dropped_frames_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Frames are due when the test says so: a stall of the machine would drop others."""
+    due = threading.Semaphore(1)
+    monkeypatch.setattr(played_file.FilePlayer, "_wait", lambda _: due.acquire(timeout=20))
+    monkeypatch.setattr(played_file, "LATE_S", math.inf)
     monkeypatch.setattr("stages.decode._camera.live_reader.GAP_S", 0.3)
     # Nothing is missing in the pause after the fifth frame.
     ticks = [*range(0, 500, 100), *range(900, 3400, 100)]
@@ -67,12 +74,15 @@ def test_a_segment_ends_at_a_long_gap_of_dropped_frames_only(
         first = list[int]()
         for frame in reader.scan():
             first.append(frame.index)
-            time.sleep(1.5 if frame.index == 7 else 0)
-        second = [frame.index for frame in reader.scan()]
-    assert first == list(range(8))
-    assert second == list(range(second[0], 30))
+            due.release(22 if frame.index == 7 else 1)
+            while frame.index == 7 and not reader._feed.finished:
+                time.sleep(0.01)
+        assert first == list(range(8))
+        assert [frame.index for frame in reader.scan()] == list(range(24, 30))
     assert "after 1.1 s were dropped or damaged; events end at such a gap" in reported.warnings[0]
-    assert len(played(path, Reported(), max_fps=1, for_s=1.2)) == 1, "unwanted frames make a gap"
+    due.release(30)
+    (slow,) = played(path, Reported(), max_fps=1)
+    assert len(slow) > 2, "unwanted frames make no gap"
 
 
 def test_a_pause_of_the_recorder_is_not_waited_for(tmp_path: Path) -> None:
