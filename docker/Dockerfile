@@ -45,11 +45,10 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=packages /opt/reel3d /opt/reel3d
 ENV PATH=/opt/reel3d/bin:$PATH
-COPY docker/compile_gsplat.py /tmp/compile_gsplat.py
 # T4, A100, RTX 30, RTX 40 and L4, H100 and H200, B200, RTX 50; later ones from the last's PTX.
 ARG TORCH_CUDA_ARCH_LIST="7.5;8.0;8.6;8.9;9.0;10.0;12.0+PTX"
 ARG MAX_JOBS=4
-RUN python /tmp/compile_gsplat.py /kernels
+RUN python -m stages.splat._gsplat_kernels /kernels
 
 FROM system AS runtime
 # Ubuntu's image has a user of number 1000 of its own.

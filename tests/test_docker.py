@@ -16,6 +16,7 @@ from pipeline.cli.main import _parse
 from pipeline.jobs.client import OLDEST_RAY
 from pipeline.jobs.submission import CLUSTER
 from pipeline.sources.remote import SCHEMES
+from stages.splat import _gsplat_kernels
 from tests.support.paths import ROOT
 
 DOCKER = ROOT / "docker"
@@ -92,7 +93,7 @@ def test_versions_are_those_of_the_lock() -> None:
     assert service()["rayClusterConfig"]["rayVersion"] == locked("ray")
     assert tuple(map(int, locked("ray").split(".")[:2])) >= OLDEST_RAY
     # The compiler's flags were read off this version.
-    script = (DOCKER / "compile_gsplat.py").read_text()
+    script = Path(_gsplat_kernels.__file__).read_text()
     assert f"in {locked('gsplat')}" in " ".join(script.split())
 
 
@@ -104,7 +105,7 @@ def test_the_kernels_are_compiled_as_gsplat_would() -> None:
     assert spec.origin is not None
     cuda = Path(spec.origin).parent / "cuda"
     own = (cuda / "_backend.py").read_text()
-    script = (DOCKER / "compile_gsplat.py").read_text()
+    script = Path(_gsplat_kernels.__file__).read_text()
     assert "from gsplat import csrc as _C" in own
     assert 'name="csrc"' in script
     for flag in ("-Wno-attributes", "-use_fast_math", "-O3"):
@@ -114,6 +115,7 @@ def test_the_kernels_are_compiled_as_gsplat_would() -> None:
         assert (cuda / place).exists(), place
     (copy,) = (rest for name, rest in instructions() if name == "COPY" and "csrc.so" in rest)
     assert copy.endswith("/site-packages/gsplat/csrc.so")
+    assert ("RUN", f"python -m {_gsplat_kernels.__name__} /kernels") in instructions()
 
 
 def test_packages_are_installed_by_hash_and_from_no_named_index() -> None:

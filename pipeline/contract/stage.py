@@ -173,7 +173,7 @@ class Stage(Generic[C]):
         """
 
     def fetch(self) -> None:
-        """Make the weights available on this node.
+        """Make the weights, and whatever else takes minutes once, available on this node.
 
         Raises:
             UsageError: They are missing and cannot be fetched, or are damaged.

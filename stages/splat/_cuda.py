@@ -16,10 +16,9 @@ from pipeline.errors import PartNotMade, require
 from stages._gaussians.passes import EPS2D, FAR, NEAR
 from stages._gaussians.ssim import C1, C2, REACH, WINDOW
 from stages.splat._contract import Rendering
+from stages.splat._gsplat_kernels import provide_kernels
 
 __all__ = ["CudaBackend", "photometric"]
-
-CURE = "install CUDA's driver and toolkit (nvcc), or train on the CPU with splat.model=cpu"
 
 
 class _Blur(Function):
@@ -66,24 +65,20 @@ class CudaBackend:
     """See `stages.splat._contract.RenderBackend`.
 
     Raises:
-        PartNotMade: There is no CUDA device, or gsplat's kernels neither load nor compile.
-        UsageError: gsplat is not installed.
+        PartNotMade: There is no CUDA device.
+        UsageError: gsplat is not installed, or its kernels do not compile.
     """
 
     device = "cuda"
 
     def __init__(self) -> None:
         if not torch.cuda.is_available():
-            raise PartNotMade(f"splats on CUDA need an NVIDIA GPU, but torch finds none: {CURE}")
+            raise PartNotMade(
+                "splats on CUDA need an NVIDIA GPU, but torch finds none: install its driver, or "
+                "train on the CPU with splat.model=cpu"
+            )
+        provide_kernels()
         self._gsplat = require("gsplat")
-        try:
-            # Compiles the kernels if the wheel does not contain them, which takes minutes once.
-            kernels = require("gsplat.cuda._backend")._C
-        except (RuntimeError, OSError) as error:
-            first = str(error).partition("\n")[0]
-            raise PartNotMade(f"gsplat's CUDA kernels do not compile ({first}): {CURE}") from error
-        if kernels is None:
-            raise PartNotMade(f"gsplat has no CUDA kernels and no nvcc to compile them: {CURE}")
 
     @property
     def free_bytes(self) -> int:

@@ -42,11 +42,24 @@ class Model(SplatStage[Config]):
         """Resources of one worker."""
         return Resources(cpus=1, gpus=self.config.gpus, memory_bytes=4_000_000_000)
 
+    def fetch(self) -> None:
+        """Compile gsplat's kernels if this node has a GPU, so that no camera has to wait for them.
+
+        Raises:
+            UsageError: They do not compile.
+        """
+        import torch
+
+        if torch.cuda.is_available():
+            from stages.splat._gsplat_kernels import provide_kernels
+
+            provide_kernels()
+
     def backend(self, context: Context) -> RenderBackend:
         """Return the CUDA backend.
 
         Raises:
-            PartNotMade: There is no CUDA device, or gsplat's kernels cannot be built.
+            PartNotMade: There is no CUDA device.
         """
         del context
         from stages.splat._cuda import CudaBackend
