@@ -1,6 +1,6 @@
 """Depth by plane sweep with semi-global smoothing, at half the image size.
 
-It is the first half of `depth/multiview`: faster but coarser.
+It is the first half of `depth/multiview`, with more planes and without its refinement.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Sweeps planes through each view's neighbors."""
 
-    version: ClassVar[int] = 6
+    version: ClassVar[int] = 7
 
     @classmethod
     def compile_kernels(cls) -> None:
@@ -79,10 +79,10 @@ class Model(Stage[Config]):
 
         def one(i: int) -> None:
             if i in rows or i not in known:
-                planes, grows = self.config.planes, self.context.grows
+                planes = self.config.planes
                 mask = None if views.masks is None else views.masks[i]
                 swept = sweep(
-                    rig, i, neighbors[i], small, scale, planes, max_cost, probe=grows, mask=mask
+                    rig, i, neighbors[i], small, scale, planes, max_cost, probe=True, mask=mask
                 )
                 known[i] = Estimates(swept)
             found = known[i].alone

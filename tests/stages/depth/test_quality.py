@@ -6,6 +6,7 @@ from typing import Any
 import cv2
 import numpy as np
 import pytest
+from scipy.ndimage import binary_erosion
 
 from pipeline.contract import Array, Context, Views
 from pipeline.contract.stage import find, options_of
@@ -63,6 +64,7 @@ def with_board(views: Views, distance_m: float) -> tuple[Views, Array]:
         ("multiview", True, False, {}),
         ("multiview", False, False, {"quality": "high"}),
         ("plane_sweep", True, True, {}),
+        ("plane_sweep", False, False, {}),
     ],
 )
 def test_what_is_nearer_than_all_sparse_points_has_depth(
@@ -85,6 +87,16 @@ def test_what_is_beyond_all_sparse_points_is_right_or_unknown(
     error = np.abs(depth_of(shown, model, grows=True) / board - 1)[np.isfinite(board)]
     assert np.mean(error < 0.05) >= right
     assert np.mean(error > 0.1) < 0.1
+
+
+@pytest.mark.parametrize("model", ["multiview", "plane_sweep"])
+@pytest.mark.parametrize("factor", [1.2, 2])
+def test_a_file_has_no_false_surface_at_the_end_of_the_range(
+    views: Views, model: str, factor: float
+) -> None:
+    shown, board = with_board(views, factor / Rig.of(views).inverse_depth_range(3)[0])
+    inner = binary_erosion(np.isfinite(board), np.ones((1, 13, 13)))
+    assert np.mean(np.abs(depth_of(shown, model) / board - 1)[inner] > 0.1) < 0.01
 
 
 def test_the_range_stays_where_only_a_moving_thing_is_outside_it(
