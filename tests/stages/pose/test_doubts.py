@@ -36,6 +36,7 @@ def followed(shown: Keyframes) -> list[tuple[Views, list[Warn]]]:
     return states
 
 
+@pytest.mark.slow
 def test_a_zoom_that_the_source_denies_is_reported_with_every_state_from_then_on() -> None:
     start = 11
     states = followed(filmed(("truck-left", start / FPS), ("zoom-in", 1.0)))

@@ -91,6 +91,7 @@ def test_the_tremor_of_a_hand_corrects_the_intrinsics_of_the_source_at_the_end()
     assert focal_ratio(views, by_hand) == pytest.approx(1, abs=0.05)
 
 
+@pytest.mark.slow
 def test_a_place_does_not_begin_with_a_focal_length_that_has_diverged(tmp_path: Path) -> None:
     """Compression hides the tremor; the mapper alone ends at 5 times the true focal length."""
     ratios, moves = [], [Segment("truck-right", 2, 0.3)]
@@ -159,6 +160,7 @@ def test_the_tremor_of_a_hand_shows_a_wrong_field_of_view(
     assert all(f"of {fov_deg} degrees" in text and f"too {too}:" in text for text in texts)
 
 
+@pytest.mark.slow
 def test_an_estimate_that_few_lenses_have_is_reported(
     by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

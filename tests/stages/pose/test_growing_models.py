@@ -160,6 +160,7 @@ def test_places_are_joined_when_the_camera_returns(film: Truth) -> None:
     assert trajectory_error(found, film.T_world_camera[shown[:end]]).percent < 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("thing", HALF_M)
 def test_a_room_with_the_same_thing_is_another_place(thing: str) -> None:
     films = [arc(seed, views=8, sweep_rad=0.7, width=320, height=180) for seed in (2, 3)]

@@ -24,6 +24,7 @@ def reported(events: list[object]) -> list[Warn]:
     return [one for one in events if isinstance(one, Warn) and "stretched" in one.text]
 
 
+@pytest.mark.slow
 def test_a_squeezed_camera_is_reported_once_while_it_runs(film: Keyframes) -> None:
     squeezed, events = stretched(film, 240), list[object]()
     stage = odometry.Model(odometry.Config(growth=1))

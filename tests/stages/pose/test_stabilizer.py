@@ -111,6 +111,7 @@ def test_with_a_rolling_shutter() -> None:
     assert not warnings(events)
 
 
+@pytest.mark.slow
 def test_a_straight_way_gets_a_usual_lens_and_a_warning() -> None:
     events: list[Event] = []
     shown, truth, _ = filmed(AHEAD)

@@ -109,6 +109,7 @@ def test_a_strong_zoom_is_no_parallax() -> None:
     assert not models.all
 
 
+@pytest.mark.slow
 def test_a_place_begins_after_a_zoom_and_gets_its_keyframes() -> None:
     truth = filmed(("zoom-out", 1.0), ("truck-left", 1.5), ("pan-right", 0.75), ("dolly-in", 0.5))
     views = grown(opened([]), keyframes_of(truth, 1))
