@@ -34,28 +34,37 @@ import psutil
 from benchmarks.camera import began_at, watch
 from benchmarks.live_films import filmed
 from benchmarks.live_run import CLOUD, LIBRARIES, LOOK_S, TRAJECTORY, Processes
+from pipeline.contract import Array
 from tests.support.rtsp_server import Loopback
 
 FILES = ("preview.jpg", CLOUD, "splats.ply")
 BEFORE_S, AFTER_S = 8.0, 25.0
 """Time from the first cloud to the kill, and for which the run is followed after it."""
+SPLATS_S = 150.0
+"""Time for which it is followed if a file is still missing then. On two cores, the splats may get
+no time until the film begins again, at a known place."""
 EVENT_STAGES = ("action.motion", "track.overlap", "export.frames")
 """The last one shares its worker with the exporter of the events, which does not get every clip."""
 KILLS_A_RUN, BETWEEN_S = 4, 9.0
 NONE = "none"
 
 
-def written_s(folder: Path) -> list[float]:
-    """Return how long it takes until each of `FILES` has been written twice, s."""
-    began = time.time()
+def written_s(folder: Path) -> tuple[list[float], Array]:
+    """Return the time until each of `FILES` is written twice, and the keyframes at `AFTER_S`, s."""
+    began, keyframes_s = time.time(), None
     times: dict[str, set[float]] = {name: set() for name in FILES}
-    while time.time() < began + AFTER_S:
+    while True:
         for name, seen in times.items():
             with suppress(FileNotFoundError):
                 seen.add((folder / name).stat().st_mtime - began)
+        later = (sorted(at_s for at_s in seen if at_s > 0) for seen in times.values())
+        second_s = [at_s[1] if len(at_s) > 1 else math.inf for at_s in later]
+        if time.time() > began + AFTER_S:
+            if keyframes_s is None:
+                keyframes_s = np.loadtxt(folder / TRAJECTORY)[:, 0]
+            if max(second_s) < math.inf or time.time() > began + SPLATS_S:
+                return second_s, keyframes_s
         time.sleep(LOOK_S)
-    later = (sorted(at_s for at_s in seen if at_s > 0) for seen in times.values())
-    return [at_s[1] if len(at_s) > 1 else math.inf for at_s in later]
 
 
 @contextmanager
@@ -120,8 +129,8 @@ def row(worker: str, out: Path, speed: float) -> str:
         except LookupError:
             # The splats only get the time that is left, even to load their library.
             return f"| {worker} | not started yet | | | |"
-        cells = [f"{at_s:.1f}" for at_s in written_s(out)]
-        after = np.loadtxt(out / TRAJECTORY)[:, 0]
+        second_s, after = written_s(out)
+    cells = [f"{at_s:.1f}" for at_s in second_s]
     continues = after[0] == before[0] and after[-1] > before[-1] + AFTER_S / 5
     return f"| {worker} | {' | '.join(cells)} | {'yes' if continues else 'no'} |"
 

@@ -249,8 +249,10 @@ class Session:
 
     def _restore_best(self) -> Quality:
         assert self._best is not None
+        # A checkpoint is read into the CPU's memory.
+        device = self.trainer.backend.device
         for name, value in self._best[1].items():
-            self.trainer.gaussians[name] = torch.nn.Parameter(value)
+            self.trainer.gaussians[name] = torch.nn.Parameter(value.to(device))
         self.trainer.corrections.restore(self._best[2])
         return self._best[0]
 
