@@ -255,8 +255,9 @@ def relay(
 def test_a_packet_that_was_lost_before_the_relay(
     films: dict[str, Path], relay: tuple[Ports, Path]
 ) -> None:
-    numbers = intact(f"rtsp://127.0.0.1:{relay[0].rtsp}/lossy", films["hevc"], 95, Reported())
-    assert numbers[-8:] == [78, 79, *range(90, 96)]
+    reported = Reported()
+    numbers = intact(f"rtsp://127.0.0.1:{relay[0].rtsp}/lossy", films["hevc"], 95, reported)
+    assert numbers[-8:] == [78, 79, *range(90, 96)], "\n".join(reported.warnings)
 
 
 @pytest.mark.mediamtx
