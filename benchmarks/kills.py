@@ -51,20 +51,22 @@ NONE = "none"
 
 def written_s(folder: Path) -> tuple[list[float], Array]:
     """Return the time until each of `FILES` is written twice, and the keyframes at `AFTER_S`, s."""
-    began, keyframes_s = time.time(), None
+    began = time.time()
     times: dict[str, set[float]] = {name: set() for name in FILES}
-    while True:
+
+    def poll() -> None:
         for name, seen in times.items():
             with suppress(FileNotFoundError):
-                seen.add((folder / name).stat().st_mtime - began)
-        later = (sorted(at_s for at_s in seen if at_s > 0) for seen in times.values())
-        second_s = [at_s[1] if len(at_s) > 1 else math.inf for at_s in later]
-        if time.time() > began + AFTER_S:
-            if keyframes_s is None:
-                keyframes_s = np.loadtxt(folder / TRAJECTORY)[:, 0]
-            if max(second_s) < math.inf or time.time() > began + SPLATS_S:
-                return second_s, keyframes_s
+                if (at_s := (folder / name).stat().st_mtime - began) > 0:
+                    seen.add(at_s)
         time.sleep(LOOK_S)
+
+    while time.time() < began + AFTER_S:
+        poll()
+    keyframes_s = np.loadtxt(folder / TRAJECTORY)[:, 0]
+    while time.time() < began + SPLATS_S and min(map(len, times.values())) < 2:
+        poll()
+    return [sorted(seen)[1] if len(seen) > 1 else math.inf for seen in times.values()], keyframes_s
 
 
 @contextmanager

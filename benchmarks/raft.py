@@ -79,7 +79,7 @@ def main() -> None:
         repeats=options.repeats,
         count=options.frames - 1,
         what=f"raft_{options.size}, {options.frames} frames of {width}x{height}; s a pair, "
-        "both ways (ours with the confidence); CPU time, or that of the wall on a GPU",
+        "both ways (ours with the confidence); CPU time, or wall-clock time on a GPU",
         clock=time.process_time if options.device == "cpu" else time.perf_counter,
     )
     bar = BAR if options.frames > 2 else 1.0

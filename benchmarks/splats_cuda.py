@@ -1,17 +1,16 @@
 """`splat/cuda` against the default recipe of gsplat, on the cameras and clouds of finished runs.
 
-    python -m benchmarks.splats_cuda RUN ... [--steps 1400 7000] [--peer 7000] [-- OPTION ...]
+    python -m benchmarks.splats_cuda RUN ... [--steps 1400 7000] [--peer 7000] [--set OPTION ...]
 
 Both train on the same views, and are measured on the same held-out ones (every 8th). The peer has
 the settings of gsplat's `examples/simple_trainer.py default` with `max_steps` as given, and our
-loss in place of `fused_ssim`; it begins with the sparse points, as from COLMAP. Options after `--`
-are those of `splat/cuda`, such as `gaussians=200000`. Times are of the wall.
+loss in place of `fused_ssim`; it begins with the sparse points, as from COLMAP. `--set` takes
+options of `splat/cuda`, such as `gaussians=200000`. Times are wall-clock times.
 """
 
 from __future__ import annotations
 
 import argparse
-import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -105,9 +104,9 @@ def main() -> None:
     parser.add_argument("runs", nargs="+", type=Path, metavar="RUN")
     parser.add_argument("--steps", nargs="*", type=int, default=[1400, 7000])
     parser.add_argument("--peer", nargs="*", type=int, default=[7000])
-    given = sys.argv[1:]
-    end = given.index("--") if "--" in given else len(given)
-    options, words = parser.parse_args(given[:end]), given[end + 1 :]
+    parser.add_argument("--set", nargs="+", default=[], metavar="OPTION")
+    options = parser.parse_args()
+    words = options.set
     settings = dict(word.split("=", 1) for word in words)
     print("| run | trained by | steps | held-out dB | SSIM | splats | s |\n" + "|---" * 7 + "|")
     row = "| {} | {} | {} | {:.2f} | {:.3f} | {:.0f} | {:.1f} |"

@@ -173,7 +173,7 @@ class Stage(Generic[C]):
         """
 
     def fetch(self) -> None:
-        """Make the weights, and whatever else takes minutes once, available on this node.
+        """Make the weights available on this node, and do any other slow one-time setup.
 
         Raises:
             UsageError: They are missing and cannot be fetched, or are damaged.

@@ -1,6 +1,6 @@
 """Depth by plane sweep with semi-global smoothing, at half the image size.
 
-It is the first half of `depth/multiview`, with more planes and without its refinement.
+It is the first half of `depth/multiview`, without its refinement.
 """
 
 from __future__ import annotations

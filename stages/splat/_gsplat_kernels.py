@@ -24,6 +24,7 @@ from pathlib import Path
 import torch
 from torch.utils import cpp_extension
 
+from pipeline.atomic import replacing
 from pipeline.errors import UsageError, require
 from pipeline.machine import cpu_count, memory
 
@@ -125,9 +126,8 @@ def _compile(folder: Path) -> None:
         build_directory=str(build),
         verbose=True,
     )
-    with (build / LIBRARY).open("rb") as file:
-        os.fsync(file.fileno())
-    (build / LIBRARY).replace(folder / LIBRARY)
+    with replacing(folder / LIBRARY) as temporary:
+        (build / LIBRARY).replace(temporary)
     shutil.rmtree(build, ignore_errors=True)
 
 

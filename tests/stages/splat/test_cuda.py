@@ -12,35 +12,27 @@ import numpy as np
 import pytest
 import torch
 
-from pipeline.contract import Array, Context, Points, Splats, Views
+from pipeline.contract import Array, Context, Splats
 from pipeline.storage.snapshots import Snapshots
 from stages._gaussians.draw import draw
-from stages.depth._growing.growing_depth import select_views
 from stages.splat import _frozen, _session, _start
 from stages.splat._session import Session
 from stages.splat._train import Trainer
+from tests.stages.splat.test_growing_splats import state, surface
 from tests.stages.splat.test_session import Interrupted, interrupt
 from tests.stages.splat.test_training import room, stage_of, train
+from tests.support.splat_scenes import psnr
 
 pytestmark = pytest.mark.gpu
 
 
 def held_out_db(splats: Splats) -> float:
     """Return the PSNR of the held-out views as the CPU draws them, like `render` and the report."""
-    errors = []
+    found = []
     for k in splats.held_out.tolist():
         drawn = draw(splats, splats.intrinsics[k], splats.T_world_camera[k], splats.size).rgb
-        errors.append(np.mean((drawn - room().images[k] / 255) ** 2))
-    return float(np.mean(-10 * np.log10(errors)))
-
-
-def surface() -> Points:
-    xyz = room().points
-    return Points(xyz=xyz, rgb=room().points_rgb, normals=np.zeros_like(xyz), voxel_size=0.02)
-
-
-def state(count: int) -> Views:
-    return replace(select_views(room(), range(count)), growing=True)
+        found.append(psnr(drawn, room().images[k] / 255))
+    return float(np.mean(found))
 
 
 @pytest.mark.parametrize(
@@ -126,8 +118,8 @@ def test_a_place_grows_and_another_process_finishes_it(
     second.restore(Snapshots(tmp_path).load(1)[0])
     finished = second.process(room(), surface())
     second.close()
-    anew = train(room(), model="cuda", points=surface(), steps=20)[0]
-    assert held_out_db(finished) > held_out_db(anew) + 2
+    from_scratch = train(room(), model="cuda", points=surface(), steps=20)[0]
+    assert held_out_db(finished) > held_out_db(from_scratch) + 2
 
 
 def test_a_large_place_is_frozen_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -333,17 +333,26 @@ def test_views_once_held_out_are_never_trained_on() -> None:
         frames = frames[::2] if step in (15, 25) else frames
 
 
+def surface() -> Points:
+    """Return the points of the room as a surface."""
+    xyz = room().points
+    return Points(xyz=xyz, rgb=room().points_rgb, normals=np.zeros_like(xyz), voxel_size=0.02)
+
+
+def state(count: int) -> Views:
+    """Return the first views of the room as a growing place."""
+    return replace(select_views(room(), range(count)), growing=True)
+
+
 @pytest.fixture
 def grown(monkeypatch: pytest.MonkeyPatch) -> Any:
     """A stage that has trained a room in three states, what it reported, and its surface."""
     monkeypatch.setattr(_start, "MOMENT_S", 0.5)
     stage, events = cpu.Model(cpu.Config(steps=40, gaussians=6000)), list[Event]()
     stage.open(Context(threads=1, report=events.append))
-    xyz = room().points
-    points = Points(xyz=xyz, rgb=room().points_rgb, normals=np.zeros_like(xyz), voxel_size=0.02)
+    points = surface()
     for count in (5, 11, 17):
-        growing = replace(select_views(room(), range(count)), growing=True)
-        splats = stage.process(growing, points)
+        splats = stage.process(state(count), points)
         assert splats is not None
         assert len(splats.T_world_camera) == count
     yield stage, events, points
@@ -371,7 +380,7 @@ def test_training_goes_on_after_the_stream(grown: Any) -> None:
 @pytest.mark.slow
 def test_the_splats_of_a_place_continue_when_the_camera_returns(grown: Any) -> None:
     stage, _, points = grown
-    first = replace(select_views(room(), range(17)), growing=True)
+    first = state(17)
     drawn = stage._grown.drawn
     other = select_views(first, range(5))
     stage.process(replace(other, index=other.index + 1000), points)
@@ -461,7 +470,7 @@ def test_a_state_that_stays_is_trained_once_through_the_schedule(
     monkeypatch.setattr(_start, "WHILE_YOUNG", _start.MEANWHILE)
     stage, events = cpu.Model(cpu.Config(gaussians=6000, largest_px=96)), list[Event]()
     stage.open(Context(threads=1, report=events.append))
-    views, ticks = replace(select_views(room(), range(11)), growing=True), itertools.count()
+    views, ticks = state(11), itertools.count()
 
     def moment(views: Views, grown: Grown | None) -> tuple[bool, tuple[float, float], Grown]:
         session = Session(stage, stage._backend, views, None, grown, ticks.__next__)
@@ -481,7 +490,7 @@ def test_a_state_that_stays_is_trained_once_through_the_schedule(
 
     # The next state begins the schedule again, and the curve stays level until it comes.
     later = next(itertools.islice(ticks, 100, None))
-    more = replace(select_views(room(), range(12)), growing=True)
+    more = state(12)
     assert moment(more, grown)[:2] == (True, _start.MEANWHILE)
     stage.close()
     level = [event for event in events if isinstance(event, Metric) and event.at_s is not None][-2]
