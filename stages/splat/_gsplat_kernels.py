@@ -18,7 +18,8 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-from importlib.util import find_spec
+from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 import torch
@@ -40,16 +41,17 @@ ERROR = re.compile(r"(?:fatal error|error|Error|fatal +): .+|\S+: not found")
 
 
 def provide_kernels() -> None:
-    """Make `gsplat.csrc` importable, after compiling it if this machine does not have it yet.
+    """Import `gsplat.csrc`, after compiling it if this machine does not have it yet.
 
     It is kept with torch's extensions (TORCH_EXTENSIONS_DIR, by default ~/.cache/torch_extensions).
     Of several processes, one compiles and the others wait.
 
     Raises:
-        UsageError: gsplat is not installed, its kernels do not compile, or cannot be written.
+        UsageError: gsplat is not installed, or its kernels cannot be compiled, written or loaded.
     """
     gsplat = require("gsplat")
-    if find_spec("gsplat.csrc") is not None:
+    with suppress(ImportError):
+        import_module("gsplat.csrc")
         return
     architectures = os.environ.get("TORCH_CUDA_ARCH_LIST") or _architectures()
     versions = gsplat.__version__, torch.__version__, sys.implementation.cache_tag, architectures
@@ -64,7 +66,14 @@ def provide_kernels() -> None:
                 f"gsplat's CUDA kernels cannot be written to {folder} ({error.strerror}); name "
                 "another folder in TORCH_EXTENSIONS_DIR"
             ) from None
-    gsplat.__path__.append(str(folder))
+    # First, since the package may contain kernels for another version of torch.
+    gsplat.__path__.insert(0, str(folder))
+    try:
+        import_module("gsplat.csrc")
+    except ImportError as error:
+        raise UsageError(
+            f"gsplat's CUDA kernels do not load ({error}); delete {folder} to compile them again"
+        ) from None
 
 
 def _architectures() -> str:

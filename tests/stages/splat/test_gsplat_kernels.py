@@ -92,6 +92,17 @@ def test_a_failed_build_names_its_cause_and_can_be_repeated(tmp_path: Path, sour
     assert fetching(tmp_path).communicate(timeout=200)[0] == "compiled\n"
 
 
+def test_kernels_that_do_not_load_are_replaced_or_reported(tmp_path: Path, source: Path) -> None:
+    """The first stands for a wheel that was built for another version of torch."""
+    (source.parent.parent / "csrc.so").write_text("not a library")
+    out, err = fetching(tmp_path).communicate(timeout=200)
+    assert out == "compiled\n", err
+    (library,) = tmp_path.glob("extensions/*/csrc.so")
+    library.write_text("damaged")
+    said = fetching(tmp_path).communicate(timeout=200)[1]
+    assert said.endswith(f"delete {library.parent} to compile them again\n")
+
+
 def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path, source: Path) -> None:
     said = fetching(tmp_path, TORCH_EXTENSIONS_DIR=str(source)).communicate(timeout=200)[1]
     assert said.endswith("(Not a directory); name another folder in TORCH_EXTENSIONS_DIR\n")
