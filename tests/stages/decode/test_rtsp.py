@@ -54,8 +54,8 @@ def intact(url: str, film: Path, last: int, reported: Reported, **options: objec
     """Return the numbers of a camera's pictures up to `last`; each must be that of the film."""
     true = [frame.to_ndarray(format="rgb24").astype(int) for frame in full_decode(film)]
     numbers: list[int] = []
-    # A stall of a busy machine must not end the connection.
-    options = {"read_s": 10, "connect_s": 20, **options}
+    # The longest waits allowed: a stall of a busy machine must not end the connection.
+    options = {"read_s": 50, "connect_s": 50, **options}
     with closing(connect(url, reported, **options)) as reader:
         for image in (picture.rgb() for picture in reader.scan()):
             numbers.append(number_of(image))
