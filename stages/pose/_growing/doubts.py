@@ -18,6 +18,7 @@ from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._mapping.agreement import agreement, posed_features
 from stages.pose._mapping.focal_length import (
     STABILIZED_WARNING,
+    ahead_warning,
     flat_scene_warning,
     focal_warning,
     has_evidence,
@@ -62,7 +63,7 @@ def open_focal_warning(model: pycolmap.Reconstruction, grown: GrowingModels | No
     if assumed and not has_evidence(model):
         return RIGHT_ANGLE_WARNING
     text = focal_warning(model) or flat_scene_warning(model) or wide_lens_warning(model)
-    return text or (rough_focal_warning(model) if grown else "")
+    return text or ahead_warning(model) or (rough_focal_warning(model) if grown else "")
 
 
 def stretch_warning(

@@ -16,6 +16,7 @@ from stages.pose._calibration.principal_point import better_camera, has_turned
 from stages.pose._calibration.right_angles import assume_right_angle, assume_usual_lens
 from stages.pose._calibration.submodels import submodel
 from stages.pose._mapping.adjustment import (
+    CONVERGED,
     LOSS_SCALE_PX,
     ROUGHLY_CONVERGED,
     STEADY,
@@ -25,7 +26,12 @@ from stages.pose._mapping.adjustment import (
 )
 from stages.pose._mapping.background_adjustment import BackgroundAdjustment
 from stages.pose._mapping.cameras import clear_distortion, distortion_of
-from stages.pose._mapping.focal_length import determines_focal_length, focal_share, has_diverged
+from stages.pose._mapping.focal_length import (
+    determines_focal_length,
+    focal_share,
+    has_diverged,
+    is_ahead_estimate,
+)
 from stages.pose._mapping.mapper import MAX_DISTORTION
 from stages.pose._mapping.model_arrays import ModelArrays, poses_of
 from stages.pose._mapping.near_points import remove_near_points
@@ -143,6 +149,7 @@ class PlaceModel:
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""
         solver = solve_quickly if determines_focal_length(self.model) else solve
+        damped = not (refine_intrinsics and is_ahead_estimate(self.model))
         self._adjust(
             lambda refines: solver(
                 self.model,
@@ -150,6 +157,7 @@ class PlaceModel:
                 steps=SETTLING,
                 refine_intrinsics=refine_intrinsics and refines,
                 refine_distortion=self.bent,
+                damped=damped,
             )
         )
 
@@ -168,6 +176,9 @@ class PlaceModel:
         itself, it is taken from a right angle in the scene, and held until the next call. A
         `stabilized` camera then gives no estimate at all, and begins with a usual lens.
         `quickly` allows `solve_quickly`, for a model that will be adjusted again.
+
+        On a straight way ahead, damped steps hardly change the focal length, and would end the
+        adjustment early; so would a rough limit.
         """
         held_px = self.model.cameras[self.assumed].focal_length if self.assumed else 0.0
         self._assume(0)
@@ -179,6 +190,8 @@ class PlaceModel:
         undecided = not self.bent and 2 * self.judged_at <= count and self.judged_at < ENOUGH
         # The test for distortion compares losses that differ by less.
         quickly = quickly and not undecided and determines_focal_length(self.model)
+        ahead = refine_intrinsics and is_ahead_estimate(self.model)
+        converged = min(converged, CONVERGED) if ahead else converged
 
         def solved(
             model: pycolmap.Reconstruction, converged: float, *, bent: bool, refines: bool = True
@@ -190,6 +203,7 @@ class PlaceModel:
                 refine_distortion=bent,
                 converged=converged,
                 steady=STEADY,
+                damped=not ahead,
             )
 
         loss = self._adjust(

@@ -28,6 +28,7 @@ __all__ = [
     "LIKELY_FOCAL",
     "STABILIZED_WARNING",
     "WIDE_FOCAL",
+    "ahead_warning",
     "allows_focal_length",
     "depth_range",
     "determines_focal_length",
@@ -39,6 +40,7 @@ __all__ = [
     "has_diverged",
     "has_evidence",
     "has_prior",
+    "is_ahead_estimate",
     "is_far_too_long",
     "is_sideways_estimate",
     "is_straight_estimate",
@@ -71,14 +73,16 @@ GOOD_EVIDENCE, NO_EVIDENCE = 5.0, 1.0
 """Values of `_evidence` from which the focal length of a growing model needs no warning, and that
 noise alone reaches. Measured on 32 compressed walks sideways: 3 of the 11 between `LEAST_EVIDENCE`
 and the first are 4 to 7 % off, and those above at most 2.5 %; on 32 sliders, up to 0.8."""
+AHEAD_EVIDENCE = 20.0
+"""The same limit for a camera that moves ahead, where the errors of the features are systematic.
+Measured on KITTI and rendered drives: up to 20 % off at 10, and 7 % at 19."""
 HIDDEN, MOST_HIDDEN = 0.2, 0.05
 """Change of the logarithm of a focal length, times the evidence above noise, that the images allow;
 and the largest change that is allowed with `LEAST_EVIDENCE`, where no warning is given."""
 SETTLED = 12
 """Number of images from which a rough focal length is reported; with fewer, most are rough."""
 SIDEWAYS = 0.5
-"""Largest sine of the angle between a path and the image plane that counts as sideways. Measured on
-16 walks ahead: their focal lengths are at most 1.7 % off."""
+"""Largest sine of the angle between a path and the image plane that counts as sideways."""
 LIKELY_FOCAL = (0.45, 1.2)
 """Range of focal length over longer side, 96 to 45 degrees of view, that a growing model does not
 leave without evidence. Measured on a slider: from 2.2, a later turn no longer corrected it."""
@@ -156,6 +160,11 @@ def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
     return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
 
 
+def is_ahead_estimate(model: pycolmap.Reconstruction) -> bool:
+    """Return the same for a camera that moves ahead or backward."""
+    return is_straight_estimate(model) and not is_sideways_estimate(model)
+
+
 def depth_range(cam_from_world: pycolmap.Rigid3d, xyz: Array) -> Array:
     """Return the depths [2] of the near and of the far ones among points [N, 3] of the world."""
     return np.quantile((cam_from_world * xyz)[:, 2], (0.1, 0.9))
@@ -204,6 +213,16 @@ def rough_focal_warning(model: pycolmap.Reconstruction) -> str:
     return (
         "the camera hardly turns, so its focal length and the depth of the place may be several "
         f"percent off: {FOCAL_ADVICE}"
+    )
+
+
+def ahead_warning(model: pycolmap.Reconstruction) -> str:
+    """Return the warning about an estimate from a steady way ahead, as in a car; else nothing."""
+    if not is_ahead_estimate(model) or _evidence(model) >= AHEAD_EVIDENCE:
+        return ""
+    return (
+        "the camera moves straight ahead and hardly turns, so its focal length and the depth of "
+        f"the place may be 10 % off and more: {FOCAL_ADVICE}"
     )
 
 

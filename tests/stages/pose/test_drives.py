@@ -1,5 +1,6 @@
 """A camera on a vehicle is followed, and its place has the road: a rendered street, and KITTI."""
 
+from copy import deepcopy
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -10,25 +11,28 @@ import numpy as np
 import pycolmap
 import pytest
 
-from pipeline.contract import Context, Keyframes, Views
+from pipeline.contract import Context, Event, Keyframes, Views
 from stages._geometry.transforms import align_cameras
 from stages.depth import multiview
 from stages.fuse import tsdf
 from stages.pose._calibration.lenses import Lenses
+from stages.pose._calibration.right_angles import _stretch
 from stages.pose._growing import initialization
+from stages.pose._mapping.adjustment import ROUGHLY_CONVERGED
 from stages.pose._mapping.cameras import ANY_LENS
+from stages.pose._mapping.focal_length import focal_share
 from stages.pose._mapping.mapper import fill_database, map_beginning, map_incrementally
 from stages.pose._matching.adaptive_features import WITH_FINEST
 from stages.pose._matching.features import Features
 from stages.pose._matching.front_end import SiftFrontEnd
 from stages.pose._matching.pairs import match_new
 from tests.stages.pose.test_loops import until
-from tests.stages.pose.test_pose import keyframes
+from tests.stages.pose.test_pose import keyframes, keyframes_of
 from tests.stages.pose.test_real import followed
 from tests.stages.pose.test_rolling_shutter import BAR_PERCENT, error_percent
-from tests.stages.pose.test_zoom import grown, opened
+from tests.stages.pose.test_zoom import grown, opened, warnings
 from tests.support.replay import live_stages
-from tests.support.scenes import Similarity, encode, trajectory_error
+from tests.support.scenes import Segment, Similarity, encode, film, trajectory_error
 from tests.support.scenes.staged import Staged
 from tests.support.scenes.street import drive
 
@@ -39,8 +43,8 @@ MOST = 550
 
 @cache
 def driven(step_m: float, count: int) -> tuple[Keyframes, Staged]:
-    film = drive(2, seconds=count / 3, speed_m_s=3 * step_m, fps=3)
-    return keyframes(np.array(film.images)), film
+    way = drive(2, seconds=count / 3, speed_m_s=3 * step_m, fps=3)
+    return keyframes(np.array(way.images)), way
 
 
 def feature_counts(shown: Keyframes, *batches: range) -> list[int]:
@@ -60,6 +64,25 @@ def test_a_fast_car_is_followed_unless_the_number_of_features_is_fixed() -> None
     fixed = opened([], features=MOST)
     fixed.process(until(shown, 3))
     assert max(map(len, fixed._models.features)) <= MOST
+
+
+def test_an_adjustment_corrects_the_focal_length_of_a_straight_drive() -> None:
+    (shown, truth), stage = driven(3.6, 10), opened([])
+    grown(stage, until(shown, 8))
+    for factor in (0.8, 1.25, 1.4):
+        (place,) = deepcopy(stage._models._places)
+        _stretch(place.model, *place.model.cameras.values(), factor)
+        place.converge(ROUGHLY_CONVERGED, refine_intrinsics=True)
+        assert 640 * focal_share(place.model) == pytest.approx(truth.path.focal_px[0], rel=0.05)
+
+
+@pytest.mark.parametrize(
+    ("tremor", "given", "reported"), [(0.3, False, True), (0.3, True, False), (6, False, False)]
+)
+def test_a_steady_way_ahead_is_reported(tremor: float, given: bool, reported: bool) -> None:
+    way, events = film([Segment("dolly-in", 4, 0.7)], 25, fps=2, jitter=tremor), list[Event]()
+    grown(opened(events), keyframes_of(way, 1, intrinsics=way.K if given else None))
+    assert ["moves straight ahead" in text for text in warnings(events)] == [True] * reported
 
 
 def test_only_keyframes_that_share_little_get_more_features() -> None:
@@ -153,7 +176,8 @@ def test_kitti_as_a_video_has_a_place_before_it_ends(data: Path, tmp_path: Path)
     folder, path = data / "kitti-seq1", tmp_path / "drive.mp4"
     images = [np.asarray(cv2.imread(str(one))) for one in sorted(folder.glob("image_l/*"))]
     encode(path, images, fps=10, crf=20, bframes=0)
-    views = followed(path)[0][-1]
+    (*_, views), said = followed(path)
+    assert any("pose.fov_deg" in text for text in said)
     assert len(views.index) == views.candidates
     depth = live_stages(path)["depth"].process(replace(views, growing=False)).depth
     true = np.tile(np.eye(4), (len(views.index), 1, 1))
