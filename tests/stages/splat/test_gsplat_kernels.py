@@ -20,6 +20,11 @@ SOURCE = """
 static PyModuleDef definition = {PyModuleDef_HEAD_INIT, "csrc", "compiled", -1};
 PyMODINIT_FUNC PyInit_csrc() { return PyModule_Create(&definition); }
 """
+SLOW_COMPILER = """#!/bin/sh
+case "$*" in *ext.cpp*) echo compiled >> {calls}; {sleep} 3;; esac
+exec c++ "$@"
+"""
+"""It counts its calls, and takes long enough for a second process to arrive."""
 FETCH = """
 import logging, sys, torch
 from pipeline.errors import UsageError
@@ -70,8 +75,13 @@ def fetching(folder: Path, **more: str) -> subprocess.Popen[str]:
 def test_two_processes_share_a_build_and_later_ones_need_no_compiler(
     tmp_path: Path, source: Path
 ) -> None:
-    said = [one.communicate(timeout=200) for one in (fetching(tmp_path), fetching(tmp_path))]
+    compiler, calls = tmp_path / "g++", tmp_path / "calls"
+    compiler.write_text(SLOW_COMPILER.format(calls=calls, sleep=shutil.which("sleep")))
+    compiler.chmod(0o755)
+    both = [fetching(tmp_path, CXX=str(compiler)) for _ in range(2)]
+    said = [one.communicate(timeout=200) for one in both]
     assert [out for out, _ in said] == ["compiled\n"] * 2, said
+    assert calls.read_text() == "compiled\n"
     assert any("compiling gsplat's CUDA kernels" in err for _, err in said)
     source.unlink()
     out, err = fetching(tmp_path, PATH="").communicate(timeout=200)
