@@ -74,8 +74,8 @@ GOOD_EVIDENCE, NO_EVIDENCE = 5.0, 1.0
 noise alone reaches. Measured on 32 compressed walks sideways: 3 of the 11 between `LEAST_EVIDENCE`
 and the first are 4 to 7 % off, and those above at most 2.5 %; on 32 sliders, up to 0.8."""
 AHEAD_EVIDENCE = 20.0
-"""The same limit for a camera that moves ahead, where the errors of the features are systematic.
-Measured on KITTI and rendered drives: up to 20 % off at 10, and 7 % at 19."""
+"""Value of `_evidence` from which the focal length of a camera that moves ahead needs no warning.
+Measured on KITTI and rendered drives: up to 21 % off at 10, and 7 % at 19."""
 HIDDEN, MOST_HIDDEN = 0.2, 0.05
 """Change of the logarithm of a focal length, times the evidence above noise, that the images allow;
 and the largest change that is allowed with `LEAST_EVIDENCE`, where no warning is given."""
@@ -153,16 +153,12 @@ def is_straight_estimate(model: pycolmap.Reconstruction) -> bool:
 
 def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera moves sideways without a turn."""
-    if not is_straight_estimate(model):
-        return False
-    axis = model.image(min(model.reg_image_ids())).viewing_direction()
-    centers = _axes_and_centers(model)[1]
-    return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
+    return is_straight_estimate(model) and _moves_sideways(model)
 
 
 def is_ahead_estimate(model: pycolmap.Reconstruction) -> bool:
-    """Return the same for a camera that moves ahead or backward."""
-    return is_straight_estimate(model) and not is_sideways_estimate(model)
+    """Return whether a focal length has no prior, and the camera moves straight ahead or back."""
+    return is_straight_estimate(model) and not _moves_sideways(model)
 
 
 def depth_range(cam_from_world: pycolmap.Rigid3d, xyz: Array) -> Array:
@@ -273,6 +269,13 @@ def focal_share(model: pycolmap.Reconstruction) -> float:
 def _is_unknown(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera turns too little to be seen."""
     return is_straight_estimate(model) and not has_evidence(model)
+
+
+def _moves_sideways(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the path of the camera lies near the image plane; see `SIDEWAYS`."""
+    axis = model.image(min(model.reg_image_ids())).viewing_direction()
+    centers = _axes_and_centers(model)[1]
+    return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
 
 
 def _evidence(model: pycolmap.Reconstruction) -> float:
