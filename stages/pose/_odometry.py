@@ -23,15 +23,17 @@ from stages.pose._growing.coverage import Coverage
 from stages.pose._growing.doubts import Doubts, LensDoubts, stretch_warning
 from stages.pose._growing.place_mapper import SMALL
 from stages.pose._growing.readouts import rectified
-from stages.pose._mapping.adjustment import focal_deviation, loss_scale_px, with_better_intrinsics
+from stages.pose._mapping.adjustment import with_better_intrinsics
 from stages.pose._mapping.agreement import agreement, posed_features
 from stages.pose._mapping.baselines import pairs_with_baseline, rows_with_baseline
 from stages.pose._mapping.cameras import with_usable_intrinsics
 from stages.pose._mapping.focal_length import (
+    focal_deviation,
     keeps_focal_length,
 )
 from stages.pose._mapping.model_arrays import ModelArrays
 from stages.pose._mapping.options import MappingOptions
+from stages.pose._mapping.robust_loss import loss_scale_px
 from stages.pose._mapping.undistortion import UndistortedKeyframes
 from stages.pose._mapping.views import views_from
 from stages.pose._matching.failure_reasons import enough_views, why_no_motion
@@ -60,10 +62,9 @@ SPREAD = 8
 """Number of keyframes, at least, that show whether the camera stands still."""
 MOST_MAPPED = 160
 """Number of keyframes up to which `refine` maps them again if needed; more take many minutes."""
-MOST_DEVIATION = 2e-3
-"""Standard deviation of the focal length, as a share of it, up to which it counts as determined.
-Measured on six rendered films: at least 2.5e-3 on straight ways, and at most 5e-4 elsewhere; on
-real footage of places, 1.5e-3 to 1.7e-3."""
+MOST_DEVIATION = 0.01
+"""`focal_deviation` up to which a place need not be mapped again. Measured on rendered walks
+sideways: at most 1 % off below it; on two real films of places, it is 0.003 and 0.008."""
 
 
 class OdometryOptions(MappingOptions):
@@ -89,7 +90,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 48
+    version = 49
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:

@@ -37,7 +37,7 @@ from stages.pose._calibration.slow_zoom import with_own_focal_lengths, zooms_slo
 from stages.pose._calibration.zoom import end_of_zoom, may_zoom
 from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._growing.readouts import Readouts, with_pixels_of
-from stages.pose._mapping.adjustment import adjust, loss_scale_px
+from stages.pose._mapping.adjustment import adjust
 from stages.pose._mapping.agreement import NEAR, Agreement, agreement, posed_features
 from stages.pose._mapping.cameras import (
     FOCAL_GUESS,
@@ -52,6 +52,7 @@ from stages.pose._mapping.focal_length import (
 from stages.pose._mapping.mapper import fill_database, map_globally, map_incrementally
 from stages.pose._mapping.options import MappingOptions
 from stages.pose._mapping.planar_ambiguity import better_plane
+from stages.pose._mapping.robust_loss import loss_scale_px
 from stages.pose._matching.adaptive_features import FILE_FEATURES
 from stages.pose._matching.failure_reasons import (
     listed,
@@ -91,7 +92,7 @@ C = TypeVar("C", bound=MappingOptions)
 class StructureFromMotion(ReportingStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 25
+    version = 26
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
     tracks: ClassVar[bool] = False

@@ -12,7 +12,7 @@ import numpy as np
 
 from pipeline.errors import later
 from stages.pose._calibration.submodels import sample_points, submodel
-from stages.pose._mapping.adjustment import loss_scale_px, solve
+from stages.pose._mapping.adjustment import solve
 from stages.pose._mapping.focal_length import (
     field_of_view_deg,
     focal_share,
@@ -20,6 +20,7 @@ from stages.pose._mapping.focal_length import (
     keeps_focal_length,
 )
 from stages.pose._mapping.model_arrays import ModelArrays
+from stages.pose._mapping.robust_loss import loss_scale_px
 
 pycolmap = later("pycolmap")
 

@@ -15,9 +15,10 @@ import numpy as np
 
 from pipeline.errors import later
 from stages.pose._calibration.submodels import submodel, tracked_points
-from stages.pose._mapping.adjustment import loss_scale_px, solve
+from stages.pose._mapping.adjustment import solve
 from stages.pose._mapping.fisheye import is_fisheye
 from stages.pose._mapping.model_arrays import ModelArrays, poses_of
+from stages.pose._mapping.robust_loss import loss_scale_px
 from stages.pose._mapping.window import LocalWindow
 
 pycolmap = later("pycolmap")

@@ -12,16 +12,16 @@ import numpy as np
 
 from pipeline.contract import Array
 from pipeline.errors import later
-from stages.pose._mapping.adjustment import MEDIANS
-from stages.pose._mapping.model_arrays import ModelArrays, poses_of
+from stages.pose._mapping.normal_equations import GAUGE, POSE, Observations, derivatives
 from stages.pose._mapping.readout import Readout
+from stages.pose._mapping.robust_loss import MEDIANS
 
-pycolmap, sparse = later("pycolmap"), later("scipy.sparse")
+pycolmap = later("pycolmap")
 
 __all__ = ["ReadoutFit", "ReadoutStep", "offset_among"]
 
-POSE, OFFSET, OWN = 6, 8, 11
-"""Numbers of the unknowns of an image: its pose, with its offset, and with a deformation too."""
+OFFSET, OWN = 8, 11
+"""Numbers of the unknowns of an image: its pose with its offset, and with a deformation too."""
 *CENTER, FOCAL, DISTORTION, DURATION = SHARED = range(-5, 0)
 """Columns of the unknowns of all images."""
 REWEIGHTINGS = 4
@@ -59,32 +59,14 @@ class ReadoutFit:
         self.readouts = dict(sorted(readouts.items()))
         count = OWN * len(readouts) + len(SHARED)
         self._hessian, self._gradient, self._squares = np.zeros((count, count)), np.zeros(count), 1
-        arrays = ModelArrays.of(model).of_images(np.array(list(self.readouts)))
-        point, view, _, xy = arrays.observations()
-        if not len(point):
+        seen = Observations.of(model, list(self.readouts), scale_px)
+        if seen is None:
             return
-        images = [model.image(image_id) for image_id in self.readouts]
-        T, starts = poses_of(images)[view], np.searchsorted(view, np.arange(1, len(images)))
-        xyz = np.einsum("nij,nj->ni", T[:, :3, :3], arrays.points[point]) + T[:, :3, 3]
-        each = zip(images, np.split(xyz, starts), np.split(xy, starts), strict=True)
-        parts = [_residuals(one, readouts[one.image_id], *seen, scale_px) for one, *seen in each]
-        residual, weight, speed = map(np.concatenate, zip(*parts, strict=True))
-        target = (residual * weight[:, None]).ravel()
-
-        values = np.dstack([_derivatives(xyz), speed]) * weight[:, None, None]
-        own = OWN * view[:, None] + np.arange(OWN)
-        shared = np.broadcast_to(count + np.array(SHARED), (len(view), len(SHARED)))
-        cameras = _jacobian(values, np.hstack([own, shared]), count)
-        used, point = np.unique(point, return_inverse=True)
-        moved = values[..., 3:POSE] @ T[:, :3, :3]
-        points = _jacobian(moved, 3 * point[:, None] + np.arange(3), 3 * len(used))
-        inverse, mixed = (points.T @ points).tobsr((3, 3)), (cameras.T @ points).toarray()
-        inverse.data = np.linalg.inv(inverse.data + 1e-6 * np.eye(3))
-        # The Schur complement of the points.
-        reduced = (inverse @ mixed.T).T
-        self._hessian = (cameras.T @ cameras).toarray() - reduced @ mixed.T
-        self._gradient = cameras.T @ target - reduced @ (points.T @ target)
-        self._squares = max(target @ target, 1e-12)
+        each = np.split(seen.xy, np.searchsorted(seen.view, np.arange(1, len(readouts))))
+        speed = np.concatenate([*map(_by_duration, self.readouts.values(), each)])
+        values = np.dstack([derivatives(seen.xyz), speed])
+        self._hessian, self._gradient = seen.normal_equations(values, OWN, len(readouts))
+        self._squares = max(seen.target @ seen.target, 1e-12)
 
     def step(
         self,
@@ -108,8 +90,7 @@ class ReadoutFit:
         unknown = np.arange(len(self._gradient)) % OWN
         free = (unknown < POSE) | (deformed & (unknown >= OFFSET))
         free[CENTER], free[FOCAL], free[DURATION] = center, focal, duration
-        # The small diagonal fixes the gauge.
-        diagonal, gradient = np.full(len(free), 1e-6), self._gradient.copy()
+        diagonal, gradient = np.full(len(free), GAUGE), self._gradient.copy()
         columns: dict[int, slice] = {}
         for view, (image_id, readout) in enumerate(self.readouts.items()):
             if image_id in shifted:
@@ -138,7 +119,7 @@ def offset_among(camera: pycolmap.Camera, xyz: Array, xy: Array) -> Array:
     seen = np.isfinite(residual).all(axis=1)
     if seen.sum() < OFFSET:
         return np.zeros(2)
-    residual, values = residual[seen], _derivatives(xyz[seen])[..., :OFFSET]
+    residual, values = residual[seen], derivatives(xyz[seen])[..., :OFFSET]
     diagonal, change = np.full(OFFSET, 1e-6), np.zeros(OFFSET)
     diagonal[POSE:] = (USUAL_OFFSET * max(camera.width, camera.height)) ** -2
     for _ in range(REWEIGHTINGS):
@@ -149,37 +130,8 @@ def offset_among(camera: pycolmap.Camera, xyz: Array, xy: Array) -> Array:
     return change[POSE:]
 
 
-def _residuals(
-    image: pycolmap.Image, readout: Readout, xyz: Array, xy: Array, scale_px: float
-) -> tuple[Array, Array, Array]:
-    """Return residuals [N, 2] px, their weights [N], and their derivatives by the duration."""
+def _by_duration(readout: Readout, xy: Array) -> Array:
+    """Return the derivatives [N, 2] px/s of some keypoints of an image by the duration."""
     if not len(xy):
-        return xy, np.zeros(0), xy
-    residual = xy - image.camera.img_from_cam(xyz)
-    square = np.nan_to_num(np.sum(residual**2, axis=1), nan=np.inf)
-    weight = (square + max(scale_px**2, MEDIANS**2 * np.median(square))) ** -0.5
-    speed = replace(readout, seconds=1.0, offset_px=(0, 0)).shift(readout.recorded(xy))
-    return np.nan_to_num(residual), weight, speed
-
-
-def _derivatives(xyz: Array) -> Array:
-    """Return how the images of points [N, 3] in the frame of a pinhole camera move, [N, 2, 15].
-
-    The unknowns are rotation, translation, offset, deformation, principal point, focal length and
-    distortion, all scaled to pixels.
-    """
-    x, y = (xyz[:, :2] / xyz[:, 2:]).T
-    near, zero, one = np.median(xyz[:, 2]) / xyz[:, 2], np.zeros_like(x), np.ones_like(x)
-    turn = np.array([[-x * y, 1 + x * x, -y], [-1 - y * y, x * y, x]])
-    shift = np.array([[near, zero, -x * near], [zero, near, -y * near]])
-    offset, radial = np.array([[one, zero], [zero, one]]), np.array([[x], [y]])
-    deformation = np.array([[x, zero, y], [zero, y, x]])
-    blocks = [turn, shift, offset, deformation, offset, radial, (x * x + y * y) * radial]
-    return np.concatenate(blocks, axis=1).transpose(2, 0, 1)
-
-
-def _jacobian(values: Array, columns: Array, count: int) -> sparse.csr_array:
-    """Return a Jacobian [2 N, count] from its values [N, 2, C] and their columns [N, C]."""
-    starts = np.arange(0, values.size + 1, columns.shape[1])
-    entries = values.ravel(), np.repeat(columns, 2, axis=0).ravel(), starts
-    return sparse.csr_array(entries, shape=(2 * len(values), count))
+        return xy
+    return replace(readout, seconds=1.0, offset_px=(0, 0)).shift(readout.recorded(xy))

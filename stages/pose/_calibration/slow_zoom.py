@@ -15,9 +15,10 @@ from numpy.lib.stride_tricks import sliding_window_view
 from pipeline.contract import Array
 from pipeline.errors import later
 from stages.pose._calibration.submodels import sample_points, submodel
-from stages.pose._mapping.adjustment import loss_scale_px, solve
+from stages.pose._mapping.adjustment import solve
 from stages.pose._mapping.focal_length import faces_flat_scene
 from stages.pose._mapping.model_arrays import ModelArrays
+from stages.pose._mapping.robust_loss import loss_scale_px
 
 pycolmap = later("pycolmap")
 

@@ -18,7 +18,6 @@ from stages.pose._growing.growing_models import GrowingModels
 from stages.pose._mapping.agreement import agreement, posed_features
 from stages.pose._mapping.focal_length import (
     STABILIZED_WARNING,
-    ahead_warning,
     flat_scene_warning,
     focal_warning,
     has_evidence,
@@ -55,7 +54,7 @@ SLOW_ZOOM = (
 def open_focal_warning(model: pycolmap.Reconstruction, grown: GrowingModels | None) -> str:
     """Return the warning about a focal length that the images leave open; else nothing.
 
-    If the model has `grown` in order, its focal length may also be assumed, or a rough estimate.
+    If the model has `grown` in order, its focal length may also be assumed.
     """
     assumed = grown is not None and grown.assumes_focal_length(model)
     if grown and grown.offset_px and (assumed or is_straight_estimate(model)):
@@ -63,7 +62,7 @@ def open_focal_warning(model: pycolmap.Reconstruction, grown: GrowingModels | No
     if assumed and not has_evidence(model):
         return RIGHT_ANGLE_WARNING
     text = focal_warning(model) or flat_scene_warning(model) or wide_lens_warning(model)
-    return text or ahead_warning(model) or (rough_focal_warning(model) if grown else "")
+    return text or rough_focal_warning(model)
 
 
 def stretch_warning(

@@ -21,6 +21,7 @@ from stages.pose._mapping.adjustment import CONVERGED, ROUGH_STEPS, ROUGHLY_CONV
 from stages.pose._mapping.agreement import NEAR
 from stages.pose._mapping.baselines import turns_on_the_spot
 from stages.pose._mapping.cameras import LensPrior
+from stages.pose._mapping.focal_length import has_prior
 from stages.pose._mapping.mapper import Mapper, fill_cache, fill_database, triangulate
 from stages.pose._mapping.planar_ambiguity import better_plane
 from stages.pose._mapping.readout import Readout
@@ -423,13 +424,23 @@ class PlaceMapper:
         self._adjust(place, keyframes, converged)
 
     def _converge_beginning(self, place: PlaceModel, keyframes: Keyframes) -> None:
-        """Do the work of `_converge` for a first model, whose plane may be the wrong one of two."""
-        self._converge(place, keyframes)
+        """Do the work of `_converge` for a first model, whose plane may be the wrong one of two.
+
+        A prior focal length is held until that is decided. The wrong plane comes with a turn that
+        would replace it: measured on a flight, by one that is 80 % too long.
+        """
+        held = self._refines and has_prior(place.model.cameras.values())
+        if held:
+            self._refine_observations(place, keyframes)
+            place.converge(ROUGHLY_CONVERGED, refine_intrinsics=False)
+        else:
+            self._converge(place, keyframes)
+        refines = self._refines and not held
         other = better_plane(
-            place.model, place.loss_scale_px, refine_intrinsics=self._refines, seed=self._seed
+            place.model, place.loss_scale_px, refine_intrinsics=refines, seed=self._seed
         )
-        if other is not None:
-            place.model, place.judged_at = other, 0
+        if other is not None or held:
+            place.model, place.judged_at = place.model if other is None else other, 0
             self._converge(place, keyframes)
 
     def _adjust(

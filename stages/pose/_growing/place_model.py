@@ -17,10 +17,8 @@ from stages.pose._calibration.right_angles import assume_right_angle, assume_usu
 from stages.pose._calibration.submodels import submodel
 from stages.pose._mapping.adjustment import (
     CONVERGED,
-    LOSS_SCALE_PX,
     ROUGHLY_CONVERGED,
     STEADY,
-    loss_scale_px,
     solve,
     solve_quickly,
 )
@@ -30,11 +28,13 @@ from stages.pose._mapping.focal_length import (
     determines_focal_length,
     focal_share,
     has_diverged,
-    is_ahead_estimate,
+    has_turned_enough,
+    needs_long_steps,
 )
 from stages.pose._mapping.mapper import MAX_DISTORTION
 from stages.pose._mapping.model_arrays import ModelArrays, poses_of
 from stages.pose._mapping.near_points import remove_near_points
+from stages.pose._mapping.robust_loss import LOSS_SCALE_PX, loss_scale_px
 
 pycolmap = later("pycolmap")
 
@@ -148,8 +148,9 @@ class PlaceModel:
 
     def settle(self, *, refine_intrinsics: bool) -> None:
         """Adjust all images for a few iterations."""
-        solver = solve_quickly if determines_focal_length(self.model) else solve
-        damped = not (refine_intrinsics and is_ahead_estimate(self.model))
+        determined = determines_focal_length(self.model)
+        solver = solve_quickly if determined else solve
+        stalls = refine_intrinsics and not determined and needs_long_steps(self.model)
         self._adjust(
             lambda refines: solver(
                 self.model,
@@ -157,7 +158,7 @@ class PlaceModel:
                 steps=SETTLING,
                 refine_intrinsics=refine_intrinsics and refines,
                 refine_distortion=self.bent,
-                damped=damped,
+                damped=not stalls,
             )
         )
 
@@ -177,8 +178,8 @@ class PlaceModel:
         `stabilized` camera then gives no estimate at all, and begins with a usual lens.
         `quickly` allows `solve_quickly`, for a model that will be adjusted again.
 
-        On a straight way ahead, damped steps hardly change the focal length, and would end the
-        adjustment early; so would a rough limit.
+        Where damped steps would end the adjustment early, so would a rough limit; see
+        `needs_long_steps`.
         """
         held_px = self.model.cameras[self.assumed].focal_length if self.assumed else 0.0
         self._assume(0)
@@ -188,10 +189,11 @@ class PlaceModel:
         self.model.update_point_3d_errors()
         self.loss_scale_px = loss_scale_px(self.model)
         undecided = not self.bent and 2 * self.judged_at <= count and self.judged_at < ENOUGH
+        determined = determines_focal_length(self.model)
         # The test for distortion compares losses that differ by less.
-        quickly = quickly and not undecided and determines_focal_length(self.model)
-        ahead = refine_intrinsics and is_ahead_estimate(self.model)
-        converged = min(converged, CONVERGED) if ahead else converged
+        quickly = quickly and not undecided and determined
+        stalls = refine_intrinsics and not determined and needs_long_steps(self.model)
+        converged = min(converged, CONVERGED) if stalls else converged
 
         def solved(
             model: pycolmap.Reconstruction, converged: float, *, bent: bool, refines: bool = True
@@ -203,7 +205,7 @@ class PlaceModel:
                 refine_distortion=bent,
                 converged=converged,
                 steady=STEADY,
-                damped=not ahead,
+                damped=not stalls,
             )
 
         loss = self._adjust(
@@ -260,7 +262,7 @@ class PlaceModel:
             adjust: Adjusts `model`, given whether its intrinsics may change.
         """
         remove_near_points(self.model)
-        before = None if determines_focal_length(self.model) else copy(self.model)
+        before = None if has_turned_enough(self.model) else copy(self.model)
         loss = adjust(True)
         unconfirmed = self.judged_at < ENOUGH and not _exceeds(self.model, LEAST_BENT)
         if self.bent and (unconfirmed or not _possible(self.model)):

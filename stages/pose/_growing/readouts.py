@@ -23,10 +23,10 @@ from stages.pose._calibration.readout_fit import ReadoutFit, ReadoutStep
 from stages.pose._calibration.right_angles import contradicts_wide_lens
 from stages.pose._calibration.rolling_shutter import RollingShutter
 from stages.pose._growing.place_model import PlaceModel
-from stages.pose._mapping.adjustment import loss_scale_px
 from stages.pose._mapping.focal_length import determines_focal_length
 from stages.pose._mapping.mapper import GROWN
 from stages.pose._mapping.readout import NO_OFFSET, Readout
+from stages.pose._mapping.robust_loss import loss_scale_px
 from stages.pose._mapping.undistortion import RESAMPLED, Resampling
 from stages.pose._mapping.window import nearest_images
 from stages.pose._matching.features import Features

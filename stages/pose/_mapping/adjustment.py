@@ -15,6 +15,7 @@ from pipeline.errors import later
 from stages.pose._mapping.cameras import cameras_for
 from stages.pose._mapping.focal_length import keeps_focal_length
 from stages.pose._mapping.refinement import refine_observations
+from stages.pose._mapping.robust_loss import LOSS_SCALE_PX, loss_scale_px
 from stages.pose._matching.patch_alignment import RADIUS_PX
 
 pycolmap = later("pycolmap")
@@ -22,28 +23,16 @@ pycolmap = later("pycolmap")
 __all__ = [
     "CONVERGED",
     "LOCAL_TRUST_RADIUS",
-    "LOSS_SCALE_PX",
-    "MEDIANS",
     "ROUGHLY_CONVERGED",
     "ROUGH_STEPS",
     "STEADY",
     "adjust",
-    "focal_deviation",
-    "loss_scale_px",
     "solve",
     "solve_locally",
     "solve_quickly",
     "with_better_intrinsics",
 ]
 
-LOSS_SCALE_PX = (0.1, 1.0)
-"""Range of the error at which the Cauchy loss departs from the squared one. Refined observations
-have errors of 0.1 px in rendered video, and of 0.5 px with real lenses and shutters."""
-MEDIAN_DEVIATIONS = 1.18
-"""Median distance in the plane, in standard deviations of a coordinate."""
-MEDIANS = 2.0
-"""Scale of the loss in medians of the errors: 95 % efficiency on Gaussian noise (Huber, Robust
-Statistics: 2.385 deviations)."""
 STEPS = 200
 """Maximum number of iterations; most models need 20."""
 CONVERGED = 1e-5
@@ -51,8 +40,6 @@ CONVERGED = 1e-5
 straight, focal length and depth change together and the loss hardly does. Measured on a sideways
 walk: after 10 iterations the focal length was 37 % off and the depth 30 %; after 64, at this limit,
 1 and 0.6 %."""
-OTHER_FOCAL = 0.03
-"""Change of the focal length that shows how well it is determined."""
 ROUGHLY_CONVERGED = 1e-4
 """The same limit where the adjustment will be repeated. Measured on five films of growing places:
 the same errors, and a tenth less time for all poses. At 5e-4, the focal length of a sideways walk
@@ -127,29 +114,6 @@ def with_better_intrinsics(
     refined = pycolmap.Reconstruction(model)
     loss = solve(refined, scale_px, STEPS, refine_intrinsics=True, keep_prior=False)
     return None if kept <= CONTRADICTION * loss else refined
-
-
-def loss_scale_px(model: pycolmap.Reconstruction) -> float:
-    """Return the scale of the robust loss that suits the errors of a model."""
-    median_px = np.median([point.error for point in model.points3D.values()] or [np.inf])
-    return float(np.clip(MEDIANS * median_px, *LOSS_SCALE_PX))
-
-
-def focal_deviation(model: pycolmap.Reconstruction) -> float:
-    """Return the standard deviation of the focal length, as a share of it.
-
-    It follows from how much the loss rises with another focal length. A camera that only moves
-    straight sideways hardly determines it: depth and focal length change together.
-    """
-    scale_px = loss_scale_px(model)
-    best, other = pycolmap.Reconstruction(model), pycolmap.Reconstruction(model)
-    for camera in other.cameras.values():
-        camera.params = [(1 + OTHER_FOCAL) * camera.params[0], *camera.params[1:]]
-    least = solve(best, scale_px, refine_intrinsics=True, converged=ROUGHLY_CONVERGED)
-    rise = solve(other, scale_px, refine_intrinsics=False, converged=ROUGHLY_CONVERGED) - least
-    noise_px = scale_px / MEDIANS / MEDIAN_DEVIATIONS
-    # A loss is half of the sum of squares.
-    return OTHER_FOCAL * noise_px / float(np.sqrt(max(2 * rise, 1e-12)))
 
 
 def _filtered(model: pycolmap.Reconstruction, *, keep_narrow: bool) -> pycolmap.Reconstruction:

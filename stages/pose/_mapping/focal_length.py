@@ -7,6 +7,9 @@ residual of 0.06 px. The tremor of a hand usually suffices for a few percent.
 
 In front of a plane that is parallel to the images it does not: a slight turn then looks like a step
 aside, and only the ratio of distance and focal length is known.
+
+A turn need not be enough either. Measured on rendered drives through a gentle bend: up to 38 % off
+after 8 degrees. So a model that has turned little is judged by the covariance of its adjustment.
 """
 
 from __future__ import annotations
@@ -14,12 +17,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 
 from pipeline.contract import Array
 from pipeline.errors import later
 from stages._geometry.transforms import invert
 from stages.pose._mapping.fisheye import is_fisheye
 from stages.pose._mapping.model_arrays import poses_of
+from stages.pose._mapping.normal_equations import FocalStep, focal_step
 
 pycolmap = later("pycolmap")
 
@@ -28,23 +33,24 @@ __all__ = [
     "LIKELY_FOCAL",
     "STABILIZED_WARNING",
     "WIDE_FOCAL",
-    "ahead_warning",
     "allows_focal_length",
     "depth_range",
     "determines_focal_length",
     "faces_flat_scene",
     "field_of_view_deg",
     "flat_scene_warning",
+    "focal_deviation",
     "focal_share",
     "focal_warning",
     "has_diverged",
     "has_evidence",
     "has_prior",
-    "is_ahead_estimate",
+    "has_turned_enough",
     "is_far_too_long",
     "is_sideways_estimate",
     "is_straight_estimate",
     "keeps_focal_length",
+    "needs_long_steps",
     "rough_focal_warning",
     "turns_farther",
     "unusual_lens_warning",
@@ -60,8 +66,8 @@ STABILIZED_WARNING = (
     f"and the place may be too deep or too shallow: {FOCAL_ADVICE}"
 )
 ENOUGH_TURN = np.radians(2.0)
-"""RMS angle between the optical axes and their mean from which an estimate is better than a prior.
-Measured on rendered films: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
+"""RMS angle between the optical axes and their mean from which an estimate may replace a prior.
+Measured in rendered rooms: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
 that the model lacks, hence the margin."""
 LEAST_TURN, FARTHER = np.radians(1.0), 1.5
 """Angle between an optical axis and the mean one, and its factor on that of all other images, from
@@ -69,18 +75,22 @@ which an estimate of the focal length is to be repeated."""
 LEAST_EVIDENCE = 3.0
 """Value of `_evidence` below which a focal length is unknown. Measured on 48 models of rendered
 films that go straight: below, 13 of 23 are 8 to 132 % off; above, none more than 4.3 %."""
-GOOD_EVIDENCE, NO_EVIDENCE = 5.0, 1.0
-"""Values of `_evidence` from which the focal length of a growing model needs no warning, and that
-noise alone reaches. Measured on 32 compressed walks sideways: 3 of the 11 between `LEAST_EVIDENCE`
-and the first are 4 to 7 % off, and those above at most 2.5 %; on 32 sliders, up to 0.8."""
-AHEAD_EVIDENCE = 20.0
-"""Value of `_evidence` from which the focal length of a camera that moves ahead needs no warning.
-Measured on KITTI and rendered drives: up to 21 % off at 10, and 7 % at 19."""
+NO_EVIDENCE = 1.0
+"""Value of `_evidence` that noise alone reaches. Measured on 32 sliders: up to 0.8."""
+ROUGH = 0.02
+"""`focal_deviation` above which a focal length is rough. Measured on 722 states of rendered drives,
+flights and walks, and of real clips: above, about a third are more than 5 % off; below, two."""
+CONTRADICTS = 3.0
+"""Number of such deviations from which an estimate contradicts a prior. Measured on rendered bends:
+at 2, one of nine true priors became 14 % too short."""
+WIDE_TURN = np.radians(10.0)
+"""RMS angle as in `ENOUGH_TURN` from which the deviation is not computed, which takes 10 to 30 ms.
+Measured there: no focal length is rough from 5.7 degrees on."""
+EXAMINED = 24
+"""Number of images that give the deviation. More would lower it, but not a systematic error."""
 HIDDEN, MOST_HIDDEN = 0.2, 0.05
 """Change of the logarithm of a focal length, times the evidence above noise, that the images allow;
 and the largest change that is allowed with `LEAST_EVIDENCE`, where no warning is given."""
-SETTLED = 12
-"""Number of images from which a rough focal length is reported; with fewer, most are rough."""
 SIDEWAYS = 0.5
 """Largest sine of the angle between a path and the image plane that counts as sideways."""
 LIKELY_FOCAL = (0.45, 1.2)
@@ -106,21 +116,39 @@ def has_prior(cameras: Iterable[pycolmap.Camera]) -> bool:
     return all(camera.has_prior_focal_length for camera in cameras)
 
 
+def has_turned_enough(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the camera of a model has turned by more than a tremor; see `ENOUGH_TURN`."""
+    return _turn(model) >= ENOUGH_TURN
+
+
 def determines_focal_length(model: pycolmap.Reconstruction) -> bool:
-    """Return whether the camera of a model has turned enough to estimate its focal length well."""
-    return model.num_reg_images() > 1 and _rms(_axes_and_centers(model)[0]) >= ENOUGH_TURN
+    """Return whether the camera of a model has turned, and its focal length is not rough."""
+    return has_turned_enough(model) and not _is_rough(model)
+
+
+def focal_deviation(model: pycolmap.Reconstruction) -> float:
+    """Return the standard deviation of the focal length, as a share of it; see `focal_step`."""
+    return _step(model).deviation
 
 
 def turns_farther(model: pycolmap.Reconstruction, image_id: int) -> bool:
     """Return whether the camera of an image has turned much farther than that of any other."""
     angles = np.linalg.norm(_axes_and_centers(model)[0], axis=1)
-    own = np.array(model.reg_image_ids()) == image_id
+    own = np.array(sorted(model.reg_image_ids())) == image_id
     return bool(angles[own].item() > max(LEAST_TURN, FARTHER * angles[~own].max()))
 
 
 def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
-    """Return whether a model has a prior focal length, and its images cannot improve on it."""
-    return has_prior(_cameras(model)) and not determines_focal_length(model)
+    """Return whether a model has a prior focal length, and its images cannot improve on it.
+
+    Even a rough estimate does where it contradicts the prior.
+    """
+    if not has_prior(_cameras(model)):
+        return False
+    if not ENOUGH_TURN <= (turn := _turn(model)) < WIDE_TURN:
+        return bool(turn < ENOUGH_TURN)
+    step = _step(model)
+    return step.deviation > max(ROUGH, abs(step.change) / CONTRADICTS)
 
 
 def has_diverged(start: float, after: pycolmap.Reconstruction) -> bool:
@@ -148,17 +176,24 @@ def allows_focal_length(model: pycolmap.Reconstruction, factor: float, *, stabil
 
 def is_straight_estimate(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera moves without a turn."""
-    return not (has_prior(_cameras(model)) or determines_focal_length(model))
+    return not (has_prior(_cameras(model)) or has_turned_enough(model))
 
 
 def is_sideways_estimate(model: pycolmap.Reconstruction) -> bool:
     """Return whether a focal length has no prior, and the camera moves sideways without a turn."""
-    return is_straight_estimate(model) and _moves_sideways(model)
+    if not is_straight_estimate(model):
+        return False
+    axis = model.image(min(model.reg_image_ids())).viewing_direction()
+    centers = _axes_and_centers(model)[1]
+    return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
 
 
-def is_ahead_estimate(model: pycolmap.Reconstruction) -> bool:
-    """Return whether a focal length has no prior, and the camera moves straight ahead or back."""
-    return is_straight_estimate(model) and not _moves_sideways(model)
+def needs_long_steps(model: pycolmap.Reconstruction) -> bool:
+    """Return whether damped steps stall at a focal length that the model does not determine.
+
+    They do on a way ahead and in a gentle bend. Straight sideways, longer ones gain nothing.
+    """
+    return not (has_prior(_cameras(model)) or is_sideways_estimate(model))
 
 
 def depth_range(cam_from_world: pycolmap.Rigid3d, xyz: Array) -> Array:
@@ -202,23 +237,12 @@ def flat_scene_warning(model: pycolmap.Reconstruction) -> str:
 
 
 def rough_focal_warning(model: pycolmap.Reconstruction) -> str:
-    """Return the warning about a focal length that only a slight tremor gives; else nothing."""
-    due = model.num_reg_images() >= SETTLED and is_sideways_estimate(model)
-    if not due or _evidence(model) >= GOOD_EVIDENCE:
+    """Return the warning about an estimate that may be several percent off; else nothing."""
+    if has_prior(_cameras(model)) or not _is_rough(model):
         return ""
     return (
-        "the camera hardly turns, so its focal length and the depth of the place may be several "
-        f"percent off: {FOCAL_ADVICE}"
-    )
-
-
-def ahead_warning(model: pycolmap.Reconstruction) -> str:
-    """Return the warning about an estimate from a steady way ahead, as in a car; else nothing."""
-    if not is_ahead_estimate(model) or _evidence(model) >= AHEAD_EVIDENCE:
-        return ""
-    return (
-        "the camera moves straight ahead and hardly turns, so its focal length and the depth of "
-        f"the place may be 10 % off and more: {FOCAL_ADVICE}"
+        "the camera turns too little, so its focal length and the depth of the place may be "
+        f"more than 5 % off: {FOCAL_ADVICE}"
     )
 
 
@@ -271,11 +295,22 @@ def _is_unknown(model: pycolmap.Reconstruction) -> bool:
     return is_straight_estimate(model) and not has_evidence(model)
 
 
-def _moves_sideways(model: pycolmap.Reconstruction) -> bool:
-    """Return whether the path of the camera lies near the image plane; see `SIDEWAYS`."""
-    axis = model.image(min(model.reg_image_ids())).viewing_direction()
-    centers = _axes_and_centers(model)[1]
-    return _rms(centers @ axis) <= SIDEWAYS * _rms(centers)
+def _is_rough(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the images of a model leave its focal length several percent open."""
+    return _turn(model) < WIDE_TURN and focal_deviation(model) > ROUGH
+
+
+def _step(model: pycolmap.Reconstruction) -> FocalStep:
+    """Return the step by the consecutive images among which the camera turns most."""
+    ids, axes = sorted(model.reg_image_ids()), _axes_and_centers(model)[0]
+    count = min(len(ids), EXAMINED)
+    first = int(sliding_window_view(axes, count, axis=0).var(axis=2).sum(axis=1).argmax())
+    return focal_step(model, ids[first : first + count])
+
+
+def _turn(model: pycolmap.Reconstruction) -> float:
+    """Return the RMS angle between the optical axes and their mean, rad."""
+    return _rms(_axes_and_centers(model)[0]) if model.num_reg_images() > 1 else 0.0
 
 
 def _evidence(model: pycolmap.Reconstruction) -> float:
@@ -315,7 +350,7 @@ def _focal(model: pycolmap.Reconstruction) -> tuple[float, float]:
 
 def _axes_and_centers(model: pycolmap.Reconstruction) -> tuple[Array, Array]:
     """Return the optical axes and the centers of the images, less their means, float64 [V, 3]."""
-    T_world_camera = invert(poses_of(map(model.image, model.reg_image_ids())))
+    T_world_camera = invert(poses_of(map(model.image, sorted(model.reg_image_ids()))))
     centered = T_world_camera - T_world_camera.mean(axis=0)
     return centered[:, :3, 2], centered[:, :3, 3]
 

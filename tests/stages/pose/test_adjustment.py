@@ -9,8 +9,9 @@ import pytest
 
 from pipeline.contract import Keyframes
 from stages._geometry.transforms import invert
-from stages.pose._mapping.adjustment import focal_deviation, solve, solve_quickly
+from stages.pose._mapping.adjustment import solve, solve_quickly
 from stages.pose._mapping.cameras import cameras_for
+from stages.pose._mapping.focal_length import focal_deviation
 from stages.pose._mapping.mapper import fill_database, map_globally, triangulate
 from stages.pose._mapping.refinement import refine_observations
 from stages.pose._matching.front_end import SiftFrontEnd
@@ -124,7 +125,6 @@ def test_a_straight_way_hardly_determines_the_focal_length(film: Truth) -> None:
         model, given = posed(way, every)
         refine_observations(model, given.images)
         deviations.append(focal_deviation(model))
-    # Measured: 0.0007 and 0.0028.
     assert deviations[0] < MOST_DEVIATION
     assert deviations[1] > 2 * deviations[0]
 

@@ -82,7 +82,7 @@ def test_an_adjustment_corrects_the_focal_length_of_a_straight_drive() -> None:
 def test_a_steady_way_ahead_is_reported(tremor: float, given: bool, reported: bool) -> None:
     way, events = film([Segment("dolly-in", 4, 0.7)], 25, fps=2, jitter=tremor), list[Event]()
     grown(opened(events), keyframes_of(way, 1, intrinsics=way.K if given else None))
-    assert ["moves straight ahead" in text for text in warnings(events)] == [True] * reported
+    assert ["turns too little" in text for text in warnings(events)] == [True] * reported
 
 
 def test_only_keyframes_that_share_little_get_more_features() -> None:

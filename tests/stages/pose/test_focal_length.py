@@ -176,10 +176,9 @@ def test_an_estimate_that_few_lenses_have_is_reported(
 def test_a_focal_length_that_only_a_slight_tremor_determines_is_reported(
     by_hand: Keyframes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(focal_length, "GOOD_EVIDENCE", np.inf)
+    monkeypatch.setattr(focal_length, "ROUGH", 0)
     monkeypatch.setattr(focal_length, "WIDE_FOCAL", 0)
     monkeypatch.setattr(right_angles, "MOST_DEVIATION", 0)
     (warning,) = reported(pose(until(by_hand, 13), odometry, growth=1)[1])
-    assert "several percent off" in warning.text
+    assert "more than 5 % off" in warning.text
     assert not warning.lasting
-    assert not reported(pose(until(by_hand, 8), odometry, growth=1)[1])

@@ -1,4 +1,4 @@
-"""A street with houses, trees and parked cars under a plain sky, and a drive along it.
+"""A street with houses, trees and parked cars under a plain sky, and ways along and above it.
 
 Unlike in a room, much of the picture is distant and hardly moves, while what is near passes within
 a second. The street begins at the origin along z; y = 0 is the ground.
@@ -26,6 +26,8 @@ FOV_RAD = 1.35
 TEXEL_M, ENLARGED = 0.04, 4
 """Side of a texel, and how much larger the patterns are than in a room."""
 SKY = (170, 200, 235)
+GENTLE_TURNS = ("bend", "curve", "flyby", "orbit")
+GENTLE_S = 5.0
 
 Thing = tuple[int, str, tuple[float, float, float], np.ndarray]
 """Kind, material, half extents in meters, and pose."""
@@ -52,6 +54,37 @@ def drive(
         pts_ns=np.round(t * 1e9).astype(np.int64),
         T_world_camera=np.stack(poses),
         focal_px=np.full(len(t), 0.5 * width / np.tan(0.5 * FOV_RAD)),
+        labels=(),
+    )
+    return Staged(path=path, scene=_street(seed), width=width, height=width * 9 // 16)
+
+
+def gentle_turn(kind: str, seed: int, *, fps: int = 10, width: int = 640) -> Staged:
+    """Return the film of a camera on a gimbal that turns steadily by 1 to 6 degrees a second.
+
+    In a "bend", it drives along the street. Otherwise it looks down from a drone, which flies ahead
+    in a "curve", sideways in a "flyby", and around what it sees in an "orbit". The seed chooses the
+    street, the way, and a field of view of 50, 65 or 80 degrees.
+    """
+    rng = np.random.default_rng([seed, GENTLE_TURNS.index(kind)])
+    t = np.arange(round(GENTLE_S * fps)) / fps
+    height_m, pitch = (1.5, 0.0) if kind == "bend" else rng.uniform((14, -0.7), (25, -0.35))
+    yaw = rng.choice((-1, 1)) * rng.uniform(0.02, 0.1) * (t - t.mean())
+    level = np.stack([turn(one) for one in yaw])
+    if kind == "bend":
+        centers = np.cumsum(level[:, :, 2], axis=0) * 7 / fps + (0, -height_m, 8)
+    else:
+        behind = np.array([0, height_m, height_m / np.tan(-pitch)])
+        step_m = 0.09 * np.linalg.norm(behind) / fps
+        centers = (0, 0, 45) - {
+            "curve": behind - step_m * np.cumsum(level[:, :, 2], axis=0),
+            "flyby": behind - step_m * fps * np.outer(t - t.mean(), (1, 0, 0)),
+            "orbit": level @ behind,
+        }[kind]
+    path = Path(
+        pts_ns=np.round(t * 1e9).astype(np.int64),
+        T_world_camera=np.stack([*map(rigid, level @ turn(pitch=pitch), centers)]),
+        focal_px=np.full(len(t), 0.5 * width / np.tan(np.radians(25 + 7.5 * (seed % 3)))),
         labels=(),
     )
     return Staged(path=path, scene=_street(seed), width=width, height=width * 9 // 16)
