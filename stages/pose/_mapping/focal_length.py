@@ -80,9 +80,9 @@ NO_EVIDENCE = 1.0
 ROUGH = 0.02
 """`focal_deviation` above which a focal length is rough. Measured on 722 states of rendered drives,
 flights and walks, and of real clips: above, about a third are more than 5 % off; below, two."""
-CONTRADICTS = 3.0
-"""Number of such deviations from which an estimate contradicts a prior. Measured on rendered bends:
-at 2, one of nine true priors became 14 % too short."""
+CONTRADICTS = 2.0
+"""Number of such deviations from which an estimate contradicts a prior. Measured on 16 films: true
+priors end as with 3, and those that are 20 % too long are corrected up to three keyframes sooner."""
 WIDE_TURN = np.radians(10.0)
 """RMS angle as in `ENOUGH_TURN` from which the deviation is not computed, which takes 10 to 30 ms.
 Measured there: no focal length is rough from 5.7 degrees on."""

@@ -101,7 +101,9 @@ class Observations:
         moved = values[..., 3:POSE] @ self.R_camera_world
         points = _jacobian(moved, 3 * self.point[:, None] + np.arange(3), 3 * self.point.max() + 3)
         inverse, mixed = (points.T @ points).tobsr((3, 3)), (cameras.T @ points).toarray()
-        inverse.data = np.linalg.inv(inverse.data + GAUGE * np.eye(3))
+        # Rounding would swallow `GAUGE` alone for a point right before its only camera.
+        damping = GAUGE * (1 + GAUGE * np.trace(inverse.data, axis1=1, axis2=2))
+        inverse.data = np.linalg.inv(inverse.data + damping[:, None, None] * np.eye(3))
         # The Schur complement of the points.
         reduced, target = (inverse @ mixed.T).T, self.target
         hessian = (cameras.T @ cameras).toarray() - reduced @ mixed.T
