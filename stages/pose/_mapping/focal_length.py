@@ -82,10 +82,10 @@ ROUGH = 0.02
 flights and walks, and of real clips: above, about a third are more than 5 % off; below, two."""
 CONTRADICTS = 2.0
 """Number of such deviations from which an estimate contradicts a prior. Measured on 16 films: true
-priors end as with 3, and those that are 20 % too long are corrected up to three keyframes sooner."""
+priors end as with 3, and those that are 20 % too long are corrected up to 3 keyframes sooner."""
 WIDE_TURN = np.radians(10.0)
 """RMS angle as in `ENOUGH_TURN` from which the deviation is not computed, which takes 10 to 30 ms.
-Measured there: no focal length is rough from 5.7 degrees on."""
+Measured on the states of `ROUGH`: none is rough from 5.7 degrees on."""
 EXAMINED = 24
 """Number of images that give the deviation. More would lower it, but not a systematic error."""
 HIDDEN, MOST_HIDDEN = 0.2, 0.05
