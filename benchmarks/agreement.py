@@ -31,7 +31,6 @@ from stages.pose import colmap, odometry
 from stages.pose._matching import parallax
 from stages.pose._matching.selection import select
 from tests.support.scenes import Segment, Truth, compose, film, trajectory_error
-from tests.support.scenes.atlas import paint
 from tests.support.scenes.geometry import rigid, turn
 from tests.support.scenes.misleading import (
     BANDS,
@@ -45,6 +44,7 @@ from tests.support.scenes.misleading import (
     rolled,
     texel_m,
 )
+from tests.support.scenes.painted import painted
 from tests.support.scenes.raycast import Camera, trace
 
 WRONG_PERCENT = 1.0
@@ -197,7 +197,7 @@ def depth_of(scenes: list[Scene], cameras: list[Camera], i: int) -> Array:
 
 def passing(seed: int) -> Iterator[Case]:
     """Yield rooms through which something large moves, from 10 to 90 % of the image."""
-    atlas = paint(seed, texel_m(WIDTH))
+    atlas = painted(seed, texel_m(WIDTH))
     for n, (name, path) in enumerate(PATHS.items()):
         if name == "hand":
             continue

@@ -1,13 +1,16 @@
 """The films of a live camera show what they say, and their truth agrees with their pictures."""
 
+from dataclasses import asdict
+
 import numpy as np
 import pytest
 
 from tests.support import scenes
-from tests.support.scenes import live
+from tests.support.scenes import cache, live
 from tests.support.scenes.atlas import paint
 from tests.support.scenes.geometry import SPHERE, rigid
 from tests.support.scenes.misleading import texel_m
+from tests.support.scenes.painted import painted
 from tests.support.scenes.rooms_in_a_row import DOOR_M, LENGTH_M
 from tests.support.scenes.staged import Staged, clad, staged
 
@@ -72,7 +75,7 @@ def test_doorways_are_open_and_walls_are_closed(corridor):
 
 @pytest.mark.slow
 def test_the_rooms_have_furniture_of_their_own(corridor):
-    one = paint(13, texel_m(WIDTH)).texels
+    one = painted(13, texel_m(WIDTH)).texels
     assert 3 < len(corridor.scene.atlas.texels) / len(one) < 5
     x = corridor.scene.solids.T_world_solid[:, 0, 3]
     counts = np.histogram(x, np.arange(5) * LENGTH_M)[0]
@@ -101,3 +104,10 @@ def test_nothing_is_seen_while_the_lens_is_covered_and_then_the_same_place():
     apart = np.linalg.norm(before[:, :3, 3] - film.T_world_camera[end, :3, 3], axis=1)
     assert apart.min() < 0.1
     assert before[apart.argmin(), :3, 2] @ film.T_world_camera[end, :3, 2] > 0.99
+
+
+@pytest.mark.slow
+def test_textures_from_disk_are_those_that_were_painted(tmp_path, monkeypatch):
+    monkeypatch.setattr(cache, "FOLDER", tmp_path)
+    coarse_m = texel_m(160)
+    np.testing.assert_equal(asdict(painted(13, coarse_m)), asdict(paint(13, coarse_m)))

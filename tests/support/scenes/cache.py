@@ -1,4 +1,4 @@
-"""Rendered pictures kept on disk between runs, under the system's folder for temporary files.
+"""Rendered pictures and textures, kept between runs in the system's folder for temporary files.
 
 An entry is named by a hash of the sources of this package and of what was asked for, so a change
 of either renders anew. Writers write aside and rename: any number of processes may share it, and
@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -26,18 +27,41 @@ def cached_array(
     key: tuple, shape: tuple[int, ...], make_rows: Callable[[], Iterable[np.ndarray]]
 ) -> np.ndarray:
     """Return the read-only ``uint8`` array of a key, mapped from disk, made row by row if new."""
-    path = FOLDER / f"{_digest(key)}.npy"
+
+    def write(aside: str) -> None:
+        array = np.lib.format.open_memmap(aside, mode="w+", dtype=np.uint8, shape=shape)
+        for i, row in enumerate(make_rows()):
+            array[i] = row
+        array.flush()
+
+    return np.load(_entry(key, ".npy", write), mmap_mode="r")
+
+
+def cached_arrays(key: tuple, make: Callable[[], dict[str, Any]]) -> dict[str, np.ndarray]:
+    """Return the arrays of a key by name, read from disk, made if new."""
+
+    def write(aside: str) -> None:
+        with Path(aside).open("wb") as file:
+            np.savez(file, **make())
+
+    with np.load(_entry(key, ".npz", write)) as arrays:
+        return dict(arrays)
+
+
+def _entry(key: tuple, suffix: str, write: Callable[[str], None]) -> Path:
+    """Return the file of a key; if it is new, `write` is given a file that then takes its name."""
+    path = FOLDER / f"{_digest(key)}{suffix}"
     if not path.exists():
         FOLDER.mkdir(mode=0o700, exist_ok=True)
         with path.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not path.exists():
-                _write(path, shape, make_rows())
+                _write(path, write)
     os.utime(path)
-    return np.load(path, mmap_mode="r")
+    return path
 
 
-def _write(path: Path, shape: tuple[int, ...], rows: Iterable[np.ndarray]) -> None:
+def _write(path: Path, write: Callable[[str], None]) -> None:
     for old in FOLDER.iterdir():
         # Another process may have renamed or deleted it since.
         with suppress(FileNotFoundError):
@@ -46,11 +70,7 @@ def _write(path: Path, shape: tuple[int, ...], rows: Iterable[np.ndarray]) -> No
     handle, aside = tempfile.mkstemp(dir=FOLDER, suffix=".part")
     os.close(handle)
     try:
-        array = np.lib.format.open_memmap(aside, mode="w+", dtype=np.uint8, shape=shape)
-        for i, row in enumerate(rows):
-            array[i] = row
-        array.flush()
-        del array
+        write(aside)
         os.replace(aside, path)
     finally:
         Path(aside).unlink(missing_ok=True)

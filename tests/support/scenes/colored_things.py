@@ -6,10 +6,11 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from tests.support.scenes.atlas import Atlas, paint
+from tests.support.scenes.atlas import Atlas
 from tests.support.scenes.films import film
 from tests.support.scenes.geometry import BOX, SPHERE, Solids, rigid, turn
 from tests.support.scenes.misleading import Scene, texel_m
+from tests.support.scenes.painted import painted
 from tests.support.scenes.paths import Segment
 from tests.support.scenes.raycast import trace
 from tests.support.scenes.staged import Staged
@@ -124,7 +125,7 @@ def furnished(
     """
     moves = [Segment("truck-right", 4.0), Segment("pan-left", 2.5), Segment("truck-left", 4.0)]
     shot = film(moves, seed, width=width, height=width * 9 // 16, fps=fps)
-    room = Scene(solids=shot.solids(0), atlas=paint(shot.seed, texel_m(width)))
+    room = Scene(solids=shot.solids(0), atlas=painted(shot.seed, texel_m(width)))
     rng = np.random.default_rng([seed, 18])
     things: list[Thing] = []
     for n, (color, shape) in enumerate(names):

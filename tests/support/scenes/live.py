@@ -8,11 +8,12 @@ from dataclasses import replace
 
 import numpy as np
 
-from tests.support.scenes.atlas import Atlas, paint
+from tests.support.scenes.atlas import Atlas
 from tests.support.scenes.films import around, film
 from tests.support.scenes.furniture import furnish
 from tests.support.scenes.geometry import SPHERE, rigid, turn
 from tests.support.scenes.misleading import Scene, texel_m
+from tests.support.scenes.painted import painted
 from tests.support.scenes.paths import Segment, with_turn_radius
 from tests.support.scenes.rooms_in_a_row import AGAIN, BACK, THERE, rooms_in_a_row, walk
 from tests.support.scenes.staged import Staged, clad, staged
@@ -75,14 +76,14 @@ def person(width: int = 640) -> Staged:
     poses = [
         rigid(level, middle[:3, 3] * [1, 0, 1] + level @ np.array([x, 0.0, 1.9])) for x in across
     ]
-    return staged(shot, _person(shot.seed, paint(shot.seed, texel_m(width))), np.stack(poses))
+    return staged(shot, _person(shot.seed, painted(shot.seed, texel_m(width))), np.stack(poses))
 
 
 def covered(width: int = 640) -> Staged:
     """Lay something on the lens for 3 s, on the way back to what was seen before."""
     moves = [Segment("truck-right", 3.5), Segment("truck-left", 3.0), Segment("truck-right", 3.0)]
     shot = film(moves, 7, **_size(width))
-    cloth = clad(paint(shot.seed, texel_m(width)), 0, (0.3, 0.2, 0.01))
+    cloth = clad(painted(shot.seed, texel_m(width)), 0, (0.3, 0.2, 0.01))
     on_lens = shot.T_world_camera @ rigid(np.eye(3), np.array([0.0, 0.0, 0.11]))
     t = shot.pts_ns / 1e9
     lies = (t >= COVERED_S[0]) & (t < COVERED_S[1])

@@ -10,10 +10,11 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from tests.support.scenes.atlas import Atlas, paint
+from tests.support.scenes.atlas import Atlas
 from tests.support.scenes.cache import cached_array
 from tests.support.scenes.furniture import ROOM_M, furnish, solids_of
 from tests.support.scenes.geometry import BOX, ROOM, Solids, rigid, turn
+from tests.support.scenes.painted import painted
 from tests.support.scenes.paths import Path
 from tests.support.scenes.raycast import Camera, trace
 from tests.support.scenes.shading import shade
@@ -95,7 +96,7 @@ def rolling_film(
 
 def rolled(film: Truth, every: int, step: int = 1) -> np.ndarray:
     """Film every so-manieth frame with a rolling shutter that takes `BANDS` * ``step`` frames."""
-    atlas = paint(film.seed, texel_m(film.width))
+    atlas = painted(film.seed, texel_m(film.width))
     starts = range(0, len(film) - BANDS * step, every)
     frames = [[start + step * k for k in range(BANDS)] for start in starts]
     return rolling_film(
@@ -150,7 +151,7 @@ def mirrored(
     half, T = solids.half_m[kept], solids.T_world_solid[kept]
     # The shell reaches as far beyond the mirror.
     half[0, 0], T[0, 0, 3] = half[0, 0] + T[0, 0, 3], 0.0
-    wall = _panel(paint(seed, texel_m(width)), WALL_FACES[walls[0]], (0.01, *ROOM_M[1:] / 2))
+    wall = _panel(painted(seed, texel_m(width)), WALL_FACES[walls[0]], (0.01, *ROOM_M[1:] / 2))
     return Mirrored(
         hall=Scene(
             solids=Solids(kind=solids.kind[kept], half_m=half, T_world_solid=T),
@@ -203,7 +204,7 @@ def furniture(seed: int, wall: int, width: int) -> Scene:
             half_m=solids.half_m,
             T_world_solid=np.stack([local[i] for i in taken]),
         ),
-        atlas=_picked(paint(seed, texel_m(width)), taken),
+        atlas=_picked(painted(seed, texel_m(width)), taken),
     )
 
 
@@ -213,7 +214,7 @@ def hall(seed: int, walls: Sequence[int], width: int, *, period_m: float = 3.8) 
     Equal numbers make places that no picture can tell apart. The hall runs along x, begins at
     x = 0 and is as wide as the room; y = 0 is the floor.
     """
-    atlas = paint(seed, texel_m(width))
+    atlas = painted(seed, texel_m(width))
     length = period_m * len(walls)
     # Its floor and ceiling lie behind the panels.
     outside = np.array([length, ROOM_M[1] / 2 + 0.05, ROOM_M[2]])

@@ -9,10 +9,11 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 from scipy.interpolate import PchipInterpolator
 
-from tests.support.scenes.atlas import Atlas, paint
+from tests.support.scenes.atlas import Atlas
 from tests.support.scenes.furniture import ROOM_M
 from tests.support.scenes.geometry import ROOM, rigid, turn
 from tests.support.scenes.misleading import WALL_FACES, Scene, furniture, texel_m
+from tests.support.scenes.painted import painted
 from tests.support.scenes.paths import TREMOR_M, TREMOR_RAD, Path, tremor
 from tests.support.scenes.staged import clad
 
@@ -81,7 +82,7 @@ def _room(seed: int, width: int, *, first: bool, last: bool) -> Scene:
 
     All of it shares the texels of one painting, which `Scene.with_body` then does not repeat.
     """
-    atlas = paint(seed, texel_m(width))
+    atlas = painted(seed, texel_m(width))
     side, high = ROOM_M[2] / 2, ROOM_M[1] / 2
     flat = (LENGTH_M / 2, 0.01, side)
     room = clad(atlas, FLOOR, flat).placed(_at(LENGTH_M / 2, 0.01))

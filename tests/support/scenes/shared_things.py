@@ -8,11 +8,12 @@ import pathlib
 import numpy as np
 
 from tests.support.scenes import materials
-from tests.support.scenes.atlas import Atlas, paint
+from tests.support.scenes.atlas import Atlas
 from tests.support.scenes.cache import cached_array
 from tests.support.scenes.geometry import BOX, Solids, rigid, turn
 from tests.support.scenes.misleading import Scene, film_of, texel_m
 from tests.support.scenes.noise import AXES_UV
+from tests.support.scenes.painted import painted
 from tests.support.scenes.truth import Truth
 
 SOURCE = pathlib.Path(__file__).read_bytes()
@@ -73,7 +74,7 @@ def film_with(film: Truth, kind: str, seed: int, *, away_m: float, yaw: float = 
     key = (SOURCE, film.seed, kind, seed, film.T_world_camera, film.path.focal_px, T_world_thing)
 
     def rows():
-        atlas = paint(film.seed, texel_m(film.width))
+        atlas = painted(film.seed, texel_m(film.width))
         body = thing(kind, seed, film.width)
         scenes = [
             Scene(solids=film.solids(i), atlas=atlas).with_body(body, T_world_thing)

@@ -6,10 +6,11 @@ from functools import cached_property
 
 import numpy as np
 
-from tests.support.scenes.atlas import Atlas, paint
+from tests.support.scenes.atlas import Atlas
 from tests.support.scenes.cache import cached_array
 from tests.support.scenes.geometry import BOX, Solids
 from tests.support.scenes.misleading import Scene, texel_m
+from tests.support.scenes.painted import painted
 from tests.support.scenes.paths import Path
 from tests.support.scenes.raycast import Camera, trace
 from tests.support.scenes.shading import shade
@@ -107,7 +108,7 @@ def staged(
     """Return a film of a room, whose ball rests, with something else that moves."""
     return Staged(
         path=film.path,
-        scene=Scene(solids=film.solids(0), atlas=paint(film.seed, texel_m(film.width))),
+        scene=Scene(solids=film.solids(0), atlas=painted(film.seed, texel_m(film.width))),
         body=body,
         T_world_body=T_world_body,
         width=film.width,
