@@ -439,8 +439,10 @@ class PlaceMapper:
         other = better_plane(
             place.model, place.loss_scale_px, refine_intrinsics=refines, seed=self._seed
         )
+        if other is not None:
+            place.model = other
         if other is not None or held:
-            place.model, place.judged_at = place.model if other is None else other, 0
+            place.judged_at = 0
             self._converge(place, keyframes)
 
     def _adjust(
