@@ -9,14 +9,12 @@ import pycolmap
 import pytest
 
 from pipeline.contract import Event, Keyframes
-from stages.pose._growing import growing_models
-from stages.pose._growing.initialization import first_model
-from stages.pose._growing.place_model import PlaceModel
+from stages.pose._growing import place_mapper
 from stages.pose._mapping import focal_length
 from stages.pose._mapping.adjustment import solve
 from stages.pose._mapping.focal_length import focal_share
 from stages.pose._mapping.normal_equations import focal_step
-from stages.pose._mapping.planar_ambiguity import _other_solution
+from stages.pose._mapping.planar_ambiguity import better_plane
 from tests.stages.pose.test_adjustment import posed
 from tests.stages.pose.test_focal_length import reported
 from tests.stages.pose.test_loops import until
@@ -88,14 +86,16 @@ def test_a_rough_estimate_replaces_a_field_of_view_that_it_contradicts(
     assert states("orbit", 10, 1.2)[-1][0] < 0.04
 
 
-def test_a_first_model_with_the_wrong_plane_keeps_a_true_field_of_view(
+def test_the_planes_of_a_first_model_are_compared_with_the_given_field_of_view(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def mirrored(*arguments: Any, **options: Any) -> PlaceModel | None:
-        if (place := first_model(*arguments, **options)) is not None:
-            place.model = _other_solution(place.model, 0)
-            solve(place.model, refine_intrinsics=False)
-        return place
+    def compared(model: pycolmap.Reconstruction, *arguments: Any, **options: Any) -> Any:
+        found_px.append(640 * focal_share(model))
+        return better_plane(model, *arguments, **options)
 
-    monkeypatch.setattr(growing_models, "first_model", mirrored)
+    found_px: list[float] = []
+    monkeypatch.setattr(place_mapper, "better_plane", compared)
+    # As after the wide turn that comes with a wrong plane, the estimate replaces a prior.
+    monkeypatch.setattr(focal_length, "ENOUGH_TURN", 0)
     assert max(states("curve", 13, 1.0))[0] < 0.01
+    assert found_px[0] == pytest.approx(filmed("curve", 13)[1], rel=1e-6)
