@@ -17,12 +17,12 @@ import numpy as np
 
 from pipeline.contract import Array
 from tests.support.scenes import encode
-from tests.support.scenes.live import COVERED_S, FILMS
+from tests.support.scenes.live import COVERED_S, FILMS, creeping
 from tests.support.scenes.rolling import rolling
 from tests.support.scenes.staged import Staged
 from tests.support.stereo_scenes import BASELINE_M, right_of
 
-__all__ = ["FOLDER", "VARIED", "Filmed", "filmed", "surface", "to_and_fro"]
+__all__ = ["FOLDER", "VARIED", "Filmed", "filmed", "scene_of", "surface", "to_and_fro"]
 
 FOLDER = Path(tempfile.gettempdir()) / "reel3d-live"
 DRIFTING, NARROW = "drifting", 616
@@ -110,6 +110,12 @@ class Filmed:
         )
 
 
+def scene_of(name: str) -> Staged:
+    """Return what a film is rendered from; `ahead.27` is `creeping` ahead with the seed 27."""
+    way, _, seed = name.partition(".")
+    return creeping(way, int(seed)) if seed else FILMS[VARIED.get(name, name)](640)
+
+
 def filmed(name: str, folder: Path = FOLDER) -> Filmed:
     """Return a film, after making it if it is not in the folder."""
     folder.mkdir(parents=True, exist_ok=True)
@@ -117,7 +123,7 @@ def filmed(name: str, folder: Path = FOLDER) -> Filmed:
     if name in VARIED:
         return _varied(filmed(VARIED[name], folder), name, video)
     if not truth.exists():
-        film = FILMS[name](640)
+        film = scene_of(name)
         unfinished = folder / f"unfinished-{name}.mp4"
         encode(unfinished, film.images, bframes=0)
         unfinished.replace(video)

@@ -1,6 +1,7 @@
 """The surfaces of a growing place on a machine that always keeps up.
 
     python -m benchmarks.live_replay [--only NAME ...] [--depth estimated|shared|true] [OPTION ...]
+    python -m benchmarks.live_replay --creeping SEED ...
 
 `benchmarks.live` measures delays, which mostly show the speed of the machine. Here the stages of
 preset live get the same films clip by clip, and each cloud counts as written `DELAY_S` after the
@@ -8,6 +9,8 @@ last frame of its clip. What is then late or missing is so for lack of depth, no
 
 With `--depth true`, the keyframes get their rendered depth; with `shared`, only at points that
 a keyframe nearby shows too. The second is what perfect matching of these keyframes would give.
+
+With `--creeping`, the films are those of a slow camera, on four ways in the room of each seed.
 
 The last three columns are of the cloud that replaces these when the camera stops, here with the
 poses as they are.
@@ -29,7 +32,7 @@ os.environ |= {**SETTINGS, **os.environ}
 import numpy as np
 
 from benchmarks.live import LAST_S
-from benchmarks.live_films import VARIED, filmed
+from benchmarks.live_films import VARIED, filmed, scene_of
 from benchmarks.live_score import GRACE_S, surface_delays
 from pipeline.contract import Array, DepthMaps, Views
 from pipeline.worker.allocator import keep_freed
@@ -39,7 +42,7 @@ from stages.depth._matching.consistency import count_agreement
 from stages.depth._matching.rig import Rig
 from tests.support.replay import growing_keyframes, live_stages
 from tests.support.scenes import Similarity, cloud_score
-from tests.support.scenes.live import FILMS
+from tests.support.scenes.live import CREEPING, FILMS
 
 DELAY_S = 1.0
 SAME = 0.03
@@ -59,7 +62,7 @@ def shared(views: Views, depth: Array) -> Array:
 
 def measure(name: str, kind: str, words: list[str]) -> list[float]:
     """Return the cells of a film's row."""
-    film, scene = filmed(name), FILMS[VARIED.get(name, name)](640)
+    film, scene = filmed(name), scene_of(name)
     stages = live_stages(film.path, [*film.words, *words])
     true = cache(lambda frame: scene.depth(frame))
     spent_s = list[float]()
@@ -100,6 +103,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("words", nargs="*", metavar="OPTION", help="such as depth.neighbors=4")
     parser.add_argument("--only", nargs="+", choices=[*FILMS, *VARIED], default=list(FILMS))
+    parser.add_argument("--creeping", nargs="+", type=int, default=[], metavar="SEED")
     parser.add_argument("--depth", choices=("estimated", "shared", "true"), default="estimated")
     options = parser.parse_args()
     growing = "in time | late | never | precision | F | CPU ms of depth a keyframe"
@@ -107,7 +111,7 @@ def main() -> None:
     print("|---" * 10 + "|")
     row = "| {} | {:.0f} | {:.0f} | {:.0f} | {:.3f} | {:.3f} | {:.0f} | {:.0f} | {:.3f} | {:.3f} |"
     results = []
-    for name in options.only:
+    for name in [f"{way}.{seed}" for way in CREEPING for seed in options.creeping] or options.only:
         results.append(measure(name, options.depth, options.words))
         print(row.format(name, *results[-1]), flush=True)
     is_count = np.isin(np.arange(9), (0, 1, 2, 6))

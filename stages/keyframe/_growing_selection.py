@@ -143,6 +143,10 @@ class GrowingSelection:
             self._passed_on, self._changed = len(self.frames), False
         return due
 
+    def is_late_to_begin(self, waited_ns: int) -> bool:
+        """Return whether a place still lacks its first keyframes, and the next one is overdue."""
+        return len(self.frames) < FEW and waited_ns >= SOONER * self._interval_ns
+
     def held(self) -> list[CandidateFrame]:
         """Return the frames that a snapshot refers to; the last one taken may be no keyframe."""
         return self.frames if self._last is None else [*self.frames, self._last]

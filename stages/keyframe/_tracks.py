@@ -10,6 +10,8 @@ __all__ = ["PointTracks"]
 
 LEAST_CONFIDENCE = 0.3
 """Minimum flow confidence at a tracked point; below it, the point counts as occluded or lost."""
+OUTER = 0.1
+"""Share of the points at either end of a range that may be mistracked, or move by themselves."""
 
 
 class PointTracks:
@@ -68,3 +70,14 @@ class PointTracks:
             return 0.0
         moved = self.now[self.alive] - self.start[self.alive]
         return float(np.median(np.linalg.norm(moved, axis=1)))
+
+    @property
+    def spread_px(self) -> float:
+        """Distance by which tracked points have moved against each other; 0 if there are none.
+
+        It is the range of their motion along the axis where that is larger, without `OUTER` points.
+        """
+        if not self.alive.any():
+            return 0.0
+        low, high = np.quantile((self.now - self.start)[self.alive], (OUTER, 1 - OUTER), axis=0)
+        return float(np.max(high - low))

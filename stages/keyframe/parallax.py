@@ -47,8 +47,12 @@ CANDIDATES = 4
 """Maximum number of candidates kept in memory."""
 STILL = 0.004
 """Image motion, as a share of the longer side, that counts as noise and shake."""
-
-
+SPREAD_WEIGHT = 4.0
+"""Factor on the motion of points against each other, where that counts. Measured: it is a quarter
+of the median motion in a pan, half of it on an arc, and more than twice on a way ahead."""
+MOST_SPREAD = 3.0
+"""Largest multiple of the median motion that it counts as: before a camera that rests, things that
+pass move against the others too."""
 PATIENCE_S, FEW = 15.0, 3
 """Time after which a camera that has given fewer keyframes than this is said to stand still."""
 SPARSER = 1.5
@@ -117,7 +121,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 11
+    version = 12
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -286,14 +290,14 @@ class Model(Stage[Config]):
             frame.untracked = bool(self._keyframes)
             self._add_keyframe(frame)
             return
-        moved, lost = self._moved(), self._lost()
+        moved, lost = self._progress(frame), self._lost()
         # A frame that could not be tracked is at least a whole step away.
         frame.way = self._keyframes[-1].way + (max(self.config.step, moved) if lost else moved)
         if not lost and moved >= self._fine * NEIGHBORHOOD:
             self._add_candidate(frame)
         if self._candidates and (lost or moved >= self._fine):
             self._add_sharpest()
-            moved, lost = self._moved(), self._lost()
+            moved, lost = self._progress(frame), self._lost()
             frame.way = self._keyframes[-1].way + (max(self.config.step, moved) if lost else moved)
         if lost and frame.index > self._keyframes[-1].index:
             frame.untracked = True
@@ -302,6 +306,18 @@ class Model(Stage[Config]):
     def _moved(self) -> float:
         frame = self._keyframes[-1]
         return frame.tracks.displacement_px / max(frame.image.shape)
+
+    def _progress(self, frame: CandidateFrame) -> float:
+        """Return how far a new frame is from the last keyframe, as a share of the longer side.
+
+        A slow camera, above all one that moves ahead or circles, has parallax long before its image
+        has moved by a step. That counts while a place waits for its first keyframes.
+        """
+        last, moved = self._keyframes[-1], self._moved()
+        if not (self.context.grows and self._growing.is_late_to_begin(frame.pts_ns - last.pts_ns)):
+            return moved
+        spread = last.tracks.spread_px / max(last.image.shape)
+        return min(max(moved, SPREAD_WEIGHT * spread), MOST_SPREAD * moved)
 
     def _lost(self) -> bool:
         """Return whether too few points of the last keyframe are left to continue from it.

@@ -1,6 +1,7 @@
 """Keyframe choice on exact flow: how many, which, and that memory stays bounded."""
 
 from dataclasses import replace
+from typing import Any
 
 import cv2
 import numpy as np
@@ -221,6 +222,32 @@ def test_an_update_says_that_the_camera_rests(step_px: float, rests: int) -> Non
     updates = [stage.process(*part) for part in clips(step_px, 100)]
     assert sum(update.resting for update in updates if update is not None) == rests
     assert not stage.finish().resting
+
+
+def slowly(near_px: float, far_px: float, *, grows: bool = True, **options: Any) -> list[int]:
+    """Return the keyframes of 20 s in which the lowest quarter of the image moves on its own."""
+    stage = parallax.Model(parallax.Config(min_keyframes=2, **options))
+    stage.open(Context(grows=grows))
+    for frames, motion in clips(far_px, 250, size=3):
+        flow = motion.flow.copy()
+        flow[:, 3 * H // 4 :, :, 0] = near_px
+        stage.process(replace(frames, pts_ns=2 * frames.pts_ns), replace(motion, flow=flow))
+    return stage.finish().index.tolist()
+
+
+def test_parallax_hurries_the_first_keyframes_of_a_slow_camera() -> None:
+    turning, circling = (np.diff(slowly(near_px, 0.1, interval_s=1.25)) for near_px in (0.1, -0.1))
+    assert circling[:7].max() < 0.5 * turning.min()
+    assert circling[8:-1].min() == turning[:-1].min()
+
+
+@pytest.mark.parametrize("options", [{}, {"interval_s": 1.25, "grows": False}])
+def test_parallax_does_not_hurry_a_file(options: dict[str, Any]) -> None:
+    assert slowly(-0.1, 0.1, **options) == slowly(0.1, 0.1, **options)
+
+
+def test_what_passes_a_camera_that_rests_is_no_parallax() -> None:
+    assert slowly(0.3, 0.0, interval_s=1.25) == [0]
 
 
 @pytest.mark.parametrize("interval_s", [None, 10.0])

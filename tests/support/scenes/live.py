@@ -22,6 +22,13 @@ AWAY = rigid(np.eye(3), np.array([0.0, 100.0, 0.0]))
 """Below the floor, where no camera sees it."""
 COVERED_S = (3.5, 6.5)
 """When something lies on the lens in `covered`."""
+CREEPING = {
+    "ahead": ("dolly-in", (0.15, 0.25, 0.4)),
+    "back": ("dolly-out", (0.15, 0.25, 0.4)),
+    "sideways": ("truck-left", (0.06, 0.1, 0.2)),
+    "around": (None, (0.045, 0.08, 0.13)),
+}
+"""Slow ways: the move of a `Segment` and its speeds; on an arc, None and speeds in m/s."""
 
 
 def arc(width: int = 640) -> Staged:
@@ -94,6 +101,15 @@ def slow(width: int = 640) -> Staged:
     """Move sideways at 9 cm a second, as a robot does, and stop for a while on the way."""
     moves = [Segment("truck-left", 9.0, 0.15), Segment("static", 3.0)]
     return staged(film([*moves, Segment("truck-left", 8.0, 0.15)], 9, **_size(width)))
+
+
+def creeping(way: str, seed: int, width: int = 640) -> Staged:
+    """Move for 9 s on one of the `CREEPING` ways; the seed chooses the room and the speed."""
+    move, speeds = CREEPING[way]
+    speed = speeds[seed % len(speeds)]
+    if move is None:
+        return staged(around(seed, seconds=9, length_m=9 * speed, **_size(width)))
+    return staged(film([Segment(move, 9.0, speed)], seed, **_size(width)))
 
 
 FILMS: dict[str, Callable[[int], Staged]] = {
