@@ -92,7 +92,7 @@ C = TypeVar("C", bound=MappingOptions)
 class StructureFromMotion(ReportingStage[C]):
     """Structure from motion with COLMAP; a model defines its front end and number of features."""
 
-    version = 26
+    version = 27
     otherwise: ClassVar[str] = ""
     """Advice appended to the error where too little was found or matched; begins with a comma."""
     tracks: ClassVar[bool] = False

@@ -222,15 +222,19 @@ class Lenses:
             if key.startswith("shot") and number in cameras and number not in fixed:
                 self._ids[key] = main.camera_id if _is_same(cameras[number], main) else number
 
-    def is_outdated(self, model: pycolmap.Reconstruction, row: int, assumed: int) -> bool:
-        """Return whether a new keyframe says more about an unknown focal length than all before.
+    def is_unknown(self, model: pycolmap.Reconstruction, row: int, assumed: int) -> bool:
+        """Return whether the focal length of a keyframe was neither given nor determined so far.
 
         That of the camera with the id `assumed` counts as unknown.
         """
         camera = model.image(row + 1).camera
         given = camera.has_prior_focal_length and camera.camera_id != assumed
-        known = given or camera.camera_id in self._determined
-        return not known and (determines_focal_length(model) or turns_farther(model, row + 1))
+        return not (given or camera.camera_id in self._determined)
+
+    def is_outdated(self, model: pycolmap.Reconstruction, row: int, assumed: int) -> bool:
+        """Return whether a new keyframe says more than all before about an unknown focal length."""
+        unknown = self.is_unknown(model, row, assumed)
+        return unknown and (determines_focal_length(model) or turns_farther(model, row + 1))
 
     def snapshot(self) -> dict[str, Any]:
         """Return the cameras as plain data."""

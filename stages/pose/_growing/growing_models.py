@@ -45,7 +45,7 @@ from stages.pose._mapping.adjustment import CONVERGED, ROUGHLY_CONVERGED
 from stages.pose._mapping.agreement import agreement, posed_features
 from stages.pose._mapping.baselines import turns_on_the_spot
 from stages.pose._mapping.cameras import ANY_LENS, FOCAL_GUESSES, LensPrior
-from stages.pose._mapping.focal_length import keeps_focal_length
+from stages.pose._mapping.focal_length import keeps_focal_length, lags_behind
 from stages.pose._mapping.mapper import GROWN, Mapper, fill_database
 from stages.pose._mapping.refinement import SmoothedImages
 from stages.pose._mapping.views import views_from
@@ -390,6 +390,9 @@ class GrowingModels(PlaceMapper):
         # After a straight way, the first turn shows that focal length and depth are wrong.
         follows = young and not place.assumed
         outdated = not follows and self._lenses.is_outdated(place.model, row, place.assumed)
+        if young and self._refines and self._lenses.is_unknown(place.model, row, place.assumed):
+            # The few iterations of `settle` do not follow a large change, nor an assumed value.
+            outdated = outdated or lags_behind(place.model)
         if self._exact and count <= SMALL and (outdated or count >= GROWN * place.converged_at):
             self._converge_with_new_points(place, keyframes, row)
             self._repair(place, keyframes, row)

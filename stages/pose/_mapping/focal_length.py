@@ -50,6 +50,7 @@ __all__ = [
     "is_sideways_estimate",
     "is_straight_estimate",
     "keeps_focal_length",
+    "lags_behind",
     "needs_long_steps",
     "rough_focal_warning",
     "turns_farther",
@@ -69,6 +70,9 @@ ENOUGH_TURN = np.radians(2.0)
 """RMS angle between the optical axes and their mean from which an estimate may replace a prior.
 Measured in rendered rooms: up to 3.3 % off at 0.6 degrees, 0.3 % at 0.9. Real lenses have errors
 that the model lacks, hence the margin."""
+SLIGHT_TURN = np.radians(0.5)
+"""Such an angle from which a way sideways is not straight. Measured on two rendered flights that
+turn less than `ENOUGH_TURN`: with damped steps, the estimate stayed 8 to 23 % off for seconds."""
 LEAST_TURN, FARTHER = np.radians(1.0), 1.5
 """Angle between an optical axis and the mean one, and its factor on that of all other images, from
 which an estimate of the focal length is to be repeated."""
@@ -151,6 +155,14 @@ def keeps_focal_length(model: pycolmap.Reconstruction) -> bool:
     return step.deviation > max(ROUGH, abs(step.change) / CONTRADICTS)
 
 
+def lags_behind(model: pycolmap.Reconstruction) -> bool:
+    """Return whether the images of a gentle turn call for another focal length than the model's."""
+    if not SLIGHT_TURN <= _turn(model) < WIDE_TURN:
+        return False
+    step = _step(model)
+    return abs(step.change) > max(ROUGH, step.deviation)
+
+
 def has_diverged(start: float, after: pycolmap.Reconstruction) -> bool:
     """Return whether an adjustment led away from likely focal lengths without evidence.
 
@@ -193,7 +205,9 @@ def needs_long_steps(model: pycolmap.Reconstruction) -> bool:
 
     They do on a way ahead and in a gentle bend. Straight sideways, longer ones gain nothing.
     """
-    return not (has_prior(_cameras(model)) or is_sideways_estimate(model))
+    if has_prior(_cameras(model)):
+        return False
+    return _turn(model) >= SLIGHT_TURN or not is_sideways_estimate(model)
 
 
 def depth_range(cam_from_world: pycolmap.Rigid3d, xyz: Array) -> Array:

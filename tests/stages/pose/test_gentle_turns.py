@@ -75,6 +75,12 @@ def test_an_orbit_is_right_without_a_warning() -> None:
     assert not warned
 
 
+@pytest.mark.parametrize("seed", [23, 31])
+def test_a_slow_orbit_corrects_its_first_focal_length(seed: int) -> None:
+    """Short steps (31), or too few of them (23), leave it more than 10 % off."""
+    assert max(states("orbit", seed)[2:])[0] < 0.07
+
+
 def test_a_true_field_of_view_stays_in_a_gentle_bend() -> None:
     assert max(states("bend", 14, 1.0))[0] < 1e-6
 
