@@ -28,7 +28,7 @@ CREEPING = {
     "sideways": ("truck-left", (0.06, 0.1, 0.2)),
     "around": (None, (0.045, 0.08, 0.13)),
 }
-"""Slow ways: the move of a `Segment` and its speeds; on an arc, None and speeds in m/s."""
+"""Slow ways: the move of a `Segment` and shares of its usual rate; on an arc, None and m/s."""
 
 
 def arc(width: int = 640) -> Staged:
