@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 
 from pipeline.errors import SourceError
+from stages.decode._camera import backlog
 from stages.decode._camera.connection import MAY_DUPLICATE
 from stages.decode._camera.duplicates import Duplicates
 from stages.decode._camera.pace import Pace
@@ -56,7 +58,11 @@ def intact(url: str, film: Path, last: int, reported: Reported, **options: objec
     numbers: list[int] = []
     # The longest waits allowed: a stall of a busy machine must not end the connection.
     options = {"read_s": 50, "connect_s": 50, **options}
-    with closing(connect(url, reported, **options)) as reader:
+    with (
+        # Nor may it count as slow decoding, which skips pictures.
+        patch.object(backlog, "WINDOW_S", 1e9),
+        closing(connect(url, reported, **options)) as reader,
+    ):
         for image in (picture.rgb() for picture in reader.scan()):
             numbers.append(number_of(image))
             # Conversions differ by a few levels; a lost packet changes noise by a hundred.
