@@ -1,6 +1,6 @@
 """A camera that is lost again and again: how soon the reader notices, and how soon it is back.
 
-    python -m benchmarks.camera disconnects [--count 100] [--kinds killed cut …]
+    python -m benchmarks.camera disconnects [--count 100] [--kinds killed cut …] [--tls]
 
 The reader runs in this process with its default options, and a server in another one misbehaves
 `count` times in each way:
@@ -39,7 +39,7 @@ import numpy as np
 from pipeline.contract import Context, Source
 from stages.decode.camera import Config, Model
 from tests.support.media import number_of, numbered, write_video
-from tests.support.rtsp_server import Loopback
+from tests.support.rtsp_server import Loopback, certify
 
 KINDS = ("killed", "cut", "silent", "gone", "changed")
 DOWN_S, GONE_S = 0.5, 6.0
@@ -126,13 +126,14 @@ def seen(frames: Iterator[Any]) -> float:
     return first[-1].pts_ns / 1e9
 
 
-def measure(kind: str, count: int) -> Figures:
+def measure(kind: str, count: int, *, tls: bool) -> Figures:
     """Lose the camera `count` times in one way."""
     figures = Figures()
     with tempfile.TemporaryDirectory(prefix="reel3d-disconnects-") as folder:
         made = films(Path(folder), kind)
-        with Loopback(*made, loop=True, cycle=True) as server:
-            stage = Model(Config())
+        encrypted = {"tls": certify(Path(folder))} if tls else {}
+        with Loopback(*made, loop=True, cycle=True, **encrypted) as server:
+            stage = Model(Config(tls_verify=False))
             stage.open(Context())
             reader = stage.process(Source(uri=server.url(), shown="camera", name="camera"))
             started_s = datetime.fromisoformat(reader.probe.started_at or "").timestamp()
@@ -160,10 +161,11 @@ def main(words: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="benchmarks.camera disconnects")
     parser.add_argument("--count", type=int, default=100)
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
+    parser.add_argument("--tls", action="store_true", help="over rtsps://")
     options = parser.parse_args(words)
     print("median, 99 % and most, in s; threads, files and memory (MB) after the first faults, at")
     print("the end, and the slope of memory in MB per 1000 faults")
     times = "".join(f"{name:20}" for name in ("noticed", "pictures again", "age"))
     print(f"kind     count    {times}threads    files      memory")
     for kind in options.kinds:
-        print(measure(kind, options.count).row(kind), flush=True)
+        print(measure(kind, options.count, tls=options.tls).row(kind), flush=True)

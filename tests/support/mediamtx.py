@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tests.support.rtsp_server import certify
+
 __all__ = ["MEDIAMTX", "Ports", "mediamtx"]
 
 MEDIAMTX = shutil.which("mediamtx")
@@ -41,12 +43,7 @@ class Ports:
 def mediamtx(folder: Path, ports: Ports, **settings: Any) -> Iterator[None]:
     """Run a server with some settings; its certificate for `localhost` is `folder/server.crt`."""
     assert MEDIAMTX, "mediamtx is not installed"
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
-    names = "-subj /CN=localhost -addext subjectAltName=DNS:localhost"
-    files = "-keyout server.key -out server.crt"
-    subprocess.run(
-        f"{request} {names} {files}".split(), cwd=folder, check=True, capture_output=True
-    )
+    certify(folder)
     addresses = {
         "rtsp": ports.rtsp,
         "rtsps": ports.rtsps,

@@ -15,6 +15,7 @@ import base64
 import hashlib
 import re
 import socket
+import ssl
 import struct
 import subprocess
 import sys
@@ -43,14 +44,17 @@ class Server:
 
     async def serve(self) -> None:
         await self.listen()
-        print(f"rtsp://{self.options.host}:{self.options.port}/live", flush=True)
+        scheme = "rtsps" if self.options.tls else "rtsp"
+        print(f"{scheme}://{self.options.host}:{self.options.port}/live", flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             await self.obey(line.strip())
         await asyncio.Event().wait()
 
     async def listen(self) -> None:
-        self.listener = await asyncio.start_server(self.talk, self.options.host, self.options.port)
-        self.options.port = self.listener.sockets[0].getsockname()[1]
+        options = self.options
+        tls = tls_context(options.tls) if options.tls else None
+        self.listener = await asyncio.start_server(self.talk, options.host, options.port, ssl=tls)
+        options.port = self.listener.sockets[0].getsockname()[1]
 
     async def obey(self, word: str) -> None:
         """Misbehave at once; see `Loopback.tell`."""
@@ -95,7 +99,7 @@ class Server:
                     self.connections += 1
                     print(f"PLAY {self.connections} {time.time():.3f}", flush=True)
                     playing = asyncio.create_task(self.play(film, writer, faulty))
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except (ConnectionError, ssl.SSLError, asyncio.IncompleteReadError):
             pass
         finally:
             self.clients.discard(writer)
@@ -212,6 +216,24 @@ class Server:
         writer.close()
 
 
+def certify(folder: Path) -> Path:
+    """Write `server.key` and a self-signed `server.crt` for `localhost`; return the latter."""
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+    names = "-subj /CN=localhost -addext subjectAltName=DNS:localhost"
+    files = "-keyout server.key -out server.crt"
+    subprocess.run(
+        f"{request} {names} {files}".split(), cwd=folder, check=True, capture_output=True
+    )
+    return folder / "server.crt"
+
+
+def tls_context(certificate: Path) -> ssl.SSLContext:
+    """Return that of a server with a certificate of `certify`."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, certificate.with_suffix(".key"))
+    return context
+
+
 def unanswering(host: str, port: int) -> list[socket.socket]:
     """Return sockets that make a port ignore new connections, as if its host were off."""
     # Linux drops the first packet of a connection where too many wait to be accepted.
@@ -235,6 +257,7 @@ class Loopback:
         for name, value in options.items():
             values = value if isinstance(value, tuple) else () if value is True else (value,)
             self._words += [f"--{name.replace('_', '-')}", *map(str, values)]
+        self._scheme = "rtsps" if "tls" in options else "rtsp"
         self.port = 0
         self.process: subprocess.Popen[str] | None = None
 
@@ -263,7 +286,7 @@ class Loopback:
         )
         assert self.process.stdout is not None
         said = self.process.stdout.readline()
-        assert said.startswith("rtsp://"), f"the server did not start: {said!r}"
+        assert said.startswith(f"{self._scheme}://"), f"the server did not start: {said!r}"
         self.port = int(said.rpartition(":")[2].partition("/")[0])
 
     def kill(self) -> None:
@@ -301,7 +324,7 @@ class Loopback:
 
     def url(self, login: str = "", query: str = "") -> str:
         """Return its address; `login` is `user:password`."""
-        return f"rtsp://{login + '@' if login else ''}127.0.0.1:{self.port}/live{query}"
+        return f"{self._scheme}://{login + '@' if login else ''}127.0.0.1:{self.port}/live{query}"
 
 
 def main() -> None:
@@ -311,6 +334,7 @@ def main() -> None:
     add("--cycle", action="store_true", help="after the last film comes the first")
     add("--host", default="127.0.0.1")
     add("--port", type=int, default=8554, help="0: any that is free")
+    add("--tls", type=Path, metavar="CERTIFICATE", help="serve rtsps://; its .key lies beside it")
     add("--loop", action="store_true", help="play it again and again")
     add("--moves-on", action="store_true", help="later connections begin where it is by then")
     add(

@@ -122,7 +122,7 @@ class Connection(threading.Thread):
             threads: Number of threads that the decoder may use.
             again: Whether the camera was connected before.
             fps: Frame rate of its first connection, if known; later ones do not measure it.
-            patient: Whether each answer may take `connect_s`. FFmpeg has one timeout for answers
+            patient: Whether each read may take `connect_s`. FFmpeg has one timeout for answers
                 and pictures, so only the supervisor then notices a silent camera in time.
         """
         super().__init__(name="camera-connection", daemon=True)
@@ -131,7 +131,7 @@ class Connection(threading.Thread):
         self._options = options
         self._receiver = receiver
         kind = NetworkCamera if scheme(source.uri) else UsbCamera
-        waiting = {"read_s": options.connect_s} if patient else {}
+        waiting = {"read_s": max(options.connect_s, options.read_s)} if patient else {}
         self._input = kind(source.uri, options.model_copy(update=waiting))
         self._again = again
         self._pace = Pace()

@@ -17,7 +17,7 @@ from pipeline.sources import scheme
 from stages.decode._camera.inputs import Trouble
 from stages.decode._options import CameraOptions
 
-__all__ = ["NetworkCamera"]
+__all__ = ["TLS_ENDED", "NetworkCamera"]
 
 PROTOCOLS = {
     ("rtsp", "tcp"): "rtsp,rtsps,rtp,tcp,tls",
@@ -42,6 +42,11 @@ NO_LOGIN = Trouble(
     "cluster, if it runs there), or give rtsp://USER:PASSWORD@HOST/…",
 )
 REFUSES = Trouble("it refuses this stream (4xx)", "perhaps too many programs read it already")
+TLS_ENDED = Trouble(
+    "the encrypted connection broke off",
+    "check the network of the camera; if its pictures are far apart, raise decode.connect_s",
+)
+"""After any read that fails, even by a timeout, GnuTLS refuses all further ones."""
 LOGGED = {
     "does not match hostname": Trouble(
         "its certificate is for another name",
@@ -51,6 +56,11 @@ LOGGED = {
         "its certificate is not trusted",
         "name it with decode.ca_file=FILE, or accept any with decode.tls_verify=false",
     ),
+    "TLS fatal alert": Trouble(
+        "it refuses the encrypted connection",
+        "check that it offers TLS 1.2 or later, and does not ask for a client certificate",
+    ),
+    "session has been invalidated": TLS_ENDED,
     "not on whitelist": Trouble(
         "it redirects to another protocol", "give the address that it redirects to"
     ),
@@ -150,7 +160,6 @@ class NetworkCamera:
             return Trouble(
                 f"it does not send over {this.upper()} (461)", f"set decode.transport={other}"
             )
-        other_scheme = "rtsps" if scheme(self._uri) == "rtsp" else "rtsp"
         if isinstance(error, socket.gaierror | ValueError):
             parts = urlsplit(self._uri)
             if "@" in parts.path + parts.query + parts.fragment:
@@ -158,13 +167,19 @@ class NetworkCamera:
                 return Trouble("in the user and password, write / ? and # as %2F %3F and %23")
             if isinstance(error, socket.gaierror):
                 return Trouble("its name is not known, or the network is down", "check the address")
+        own = scheme(self._uri)
+        other_port = (
+            f"check the port (that of {own.upper()} is often {PORTS[own]}), or try "
+            f"{'rtsps' if own == 'rtsp' else 'rtsp'}://"
+        )
+        # The port is open if FFmpeg got to it. A server without TLS may wait for more, or hang up.
+        no_tls = own == "rtsps" and isinstance(error, av.error.FFmpegError) and not connected
         if silence:
-            return Trouble(silence, "" if connected else IS_IT_ON)
+            return Trouble(silence, other_port if no_tls else IS_IT_ON)
         if isinstance(error, av.error.InvalidDataError):
-            return Trouble(
-                "what it answers is no RTSP",
-                f"check the port (that of RTSP is often 554), or try {other_scheme}://",
-            )
+            return Trouble("what it answers is no RTSP", other_port)
+        if no_tls and isinstance(error, OSError | EOFError):
+            return Trouble("what it answers is no TLS", other_port)
         if isinstance(error, ValueError):
             return Trouble("its address is not of the form rtsp://host:port/path")
         if isinstance(error, OSError) and not connected:

@@ -17,11 +17,13 @@ from dataclasses import dataclass, replace
 
 from pipeline.contract import Source, Warn
 from pipeline.errors import SourceError
+from pipeline.sources import scheme
 from stages.decode._camera.clock import CameraClock, SystemClock
 from stages.decode._camera.connection import Connection, StreamFormat
 from stages.decode._camera.feed import LiveFeed, Passed
 from stages.decode._camera.inputs import Trouble
 from stages.decode._camera.lateness import Lateness
+from stages.decode._camera.network_camera import TLS_ENDED
 from stages.decode._error_text import named
 from stages.decode._options import CameraOptions
 from stages.decode._video.decoder import Picture
@@ -104,8 +106,9 @@ class ConnectionSupervisor(LiveFeed[Received]):
         self._lateness = Lateness()
         self._set_back_s = 0.0
         """How far the wall clock is behind the one that times in UTC follow, s."""
-        self._patient = False
-        """Whether the camera takes longer to answer than it may be silent."""
+        self._patient = scheme(source.uri) == "rtsps"
+        """Whether reads must not time out after `read_s`: the camera takes longer to answer, or
+        uses TLS, whose session does not survive a timeout."""
 
     def resume(self, passed: Passed) -> None:
         """Continue the timestamps as well; frames that waited in the other process are lost."""
@@ -241,10 +244,13 @@ class ConnectionSupervisor(LiveFeed[Received]):
         try:
             while not self._stop.is_set():
                 connection = self._connect_once()
-                if connection.unanswered and self.stream is None and not self._patient:
-                    # A server that starts its camera on demand answers only then.
+                # A server that starts its camera on demand answers only then.
+                on_demand = connection.unanswered and self.stream is None
+                redirected_to_tls = connection.trouble is TLS_ENDED
+                if not self._patient and (on_demand or redirected_to_tls):
                     self._patient = True
-                    continue
+                    if self.stream is None:
+                        continue
                 failures = 0 if connection.frames_decoded else failures + 1
                 if self._is_last(connection):
                     return
