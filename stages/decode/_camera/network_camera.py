@@ -34,6 +34,8 @@ INTERRUPTED = 2
 """Multiple of `read_s` after which a read is interrupted. The timeout of the socket, which is
 `read_s`, has to come first: an interruption may split a packet that arrives, and the connection is
 lost."""
+LONGEST_LOGIN, LONGEST_PATH = 127, 2047
+"""Lengths at which FFmpeg (8.1) silently cuts `user:password`, and the path with its query."""
 
 IS_IT_ON = "check the address, and that the camera is on"
 NO_LOGIN = Trouble(
@@ -146,6 +148,8 @@ class NetworkCamera:
         self, error: Exception, log: str, *, connected: bool, silence: str
     ) -> Trouble | None:
         """Return what an error means; see `CameraInput`."""
+        if isinstance(error, av.error.HTTPClientError) and (trouble := _too_long(self._uri)):
+            return trouble
         if isinstance(error, av.error.HTTPUnauthorizedError) and "@" not in self._uri:
             return NO_LOGIN
         for kind, trouble in ANSWERS.items():
@@ -185,6 +189,22 @@ class NetworkCamera:
         if isinstance(error, OSError) and not connected:
             return Trouble("it cannot be reached", IS_IT_ON)
         return None
+
+
+def _too_long(uri: str) -> Trouble | None:
+    """Return why the camera has received only a part of an address; None if it has all of it."""
+    authority = urlsplit(uri).netloc
+    login, path = authority.rpartition("@")[0], uri.partition(f"://{authority}")[2]
+    for name, part, most in (
+        ("user and password", login, LONGEST_LOGIN),
+        ("path and query", path, LONGEST_PATH),
+    ):
+        if (length := len(part.encode())) > most:
+            return Trouble(
+                f"{name} have {length} bytes in the address, and only {most} are sent",
+                "use shorter ones",
+            )
+    return None
 
 
 def _transport_options(options: CameraOptions) -> dict[str, str]:

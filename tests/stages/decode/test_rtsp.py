@@ -16,6 +16,7 @@ from pipeline.errors import SourceError
 from stages.decode._camera import backlog
 from stages.decode._camera.connection import MAY_DUPLICATE
 from stages.decode._camera.duplicates import Duplicates
+from stages.decode._camera.network_camera import LONGEST_LOGIN
 from stages.decode._camera.pace import Pace
 from tests.support.cameras import connect, figures, message, segments
 from tests.support.media import Image, Reported, full_decode, number_of, numbered, read, write_video
@@ -221,6 +222,16 @@ def test_a_duplicate_is_found_anywhere_but_a_pattern_is_none(size: int) -> None:
         for copies in (2, 3):
             repeated = data[:at] + copies * data[at : at + size] + data[at + size :]
             assert Duplicates().found_in(repeated) == (False, copies == 2), at
+
+
+def test_an_address_that_is_too_long_is_not_taken_for_a_wrong_one(films: dict[str, Path]) -> None:
+    longest = "hunter2".ljust(LONGEST_LOGIN - len("u:"), "x")
+    with Loopback(films["h264"], user="u", password=longest) as server:
+        connect(server.url(f"u:{longest}")).close()
+        assert "does not accept the user" in message(server.url(f"v:{longest}"))
+    with Loopback(films["h264"], user="u", password=f"{longest}x") as server:
+        assert "user and password have 128 bytes" in message(server.url(f"u:{longest}x"))
+        assert "path and query have 2048 bytes" in message(server.url(query="?".ljust(2043, "x")))
 
 
 def test_the_scheme_may_be_in_upper_case(films: dict[str, Path]) -> None:
