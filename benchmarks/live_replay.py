@@ -102,8 +102,9 @@ def main() -> None:
     keep_freed()
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("words", nargs="*", metavar="OPTION", help="such as depth.neighbors=4")
-    parser.add_argument("--only", nargs="+", choices=[*FILMS, *VARIED], default=list(FILMS))
-    parser.add_argument("--creeping", nargs="+", type=int, default=[], metavar="SEED")
+    films = parser.add_mutually_exclusive_group()
+    films.add_argument("--only", nargs="+", choices=[*FILMS, *VARIED], default=list(FILMS))
+    films.add_argument("--creeping", nargs="+", type=int, default=[], metavar="SEED")
     parser.add_argument("--depth", choices=("estimated", "shared", "true"), default="estimated")
     options = parser.parse_args()
     growing = "in time | late | never | precision | F | CPU ms of depth a keyframe"
