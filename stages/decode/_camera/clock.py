@@ -34,6 +34,9 @@ SLEW = 0.01
 MISSING_STEPS = 10
 """Number of nominal frame durations above which the time between two arrivals counts, not the
 nominal duration, where a frame has no timestamp."""
+LONG_STEP_NS = 500_000_000
+"""Nominal frame duration from which half of it is enough for that, after another such frame: jitter
+is then far shorter, and the frame rate of a slow camera is often a guess."""
 SET_NS = 2_000_000_000
 """Smallest step of the wall clock that is noticed, ns."""
 
@@ -63,9 +66,9 @@ class CameraClock:
     """Clock that counts ns since the first frame, by consistent timestamps of the camera.
 
     A frame without a timestamp advances it by the nominal frame duration, or by the locally elapsed
-    time if that is much longer. After a clock reset it advances by the locally elapsed time, at
-    least one frame. A new connection begins at the time of its arrival, however late the last
-    frames of the one before were.
+    time if that is much longer or the camera is slow. After a clock reset it advances by the
+    locally elapsed time, at least one frame. A new connection begins at the time of its arrival,
+    however late the last frames of the one before were.
 
     The camera's clock runs faster or slower than that of this machine, by seconds a day. It is
     followed from frame to frame, and corrected slowly by the frames that arrived with the least
@@ -88,6 +91,8 @@ class CameraClock:
         self._arrived_ns = self._first_ns = 0
         self._offset_ns: int | None = None
         self._fresh = True
+        self._unstamped = False
+        """Whether the last frame had no timestamp."""
         self._settled_ns = 0
         """Arrival time up to which the present connection is new; see `SETTLE_NS`."""
         self._dated = False
@@ -141,6 +146,7 @@ class CameraClock:
         """
         last, waited = self._last_ns, max(0, arrived_ns - self._arrived_ns)
         fresh, self._fresh = self._fresh, False
+        slow = self.step_ns >= LONG_STEP_NS
         if last is None:
             out, self._first_ns = 0, arrived_ns
         elif fresh:
@@ -148,7 +154,8 @@ class CameraClock:
             lead_ns = 0 if self._dated else self.lead_ns
             out = max(last + self.step_ns, self.time_ns(arrived_ns) + lead_ns)
         elif said_ns is None or self._offset_ns is None:
-            out = last + (waited if waited > MISSING_STEPS * self.step_ns else self.step_ns)
+            steps = 0.5 if slow and self._unstamped else MISSING_STEPS
+            out = last + (waited if waited > steps * self.step_ns else self.step_ns)
         else:
             out = said_ns + self._offset_ns
             settles = arrived_ns < self._settled_ns
@@ -172,7 +179,9 @@ class CameraClock:
                 self._offset_ns += self._follow(delay_ns, waited)
             else:
                 self._offset_ns += self._correct(delay_ns, arrived_ns, out - (last or 0))
-        self._last_ns, self._arrived_ns = out, arrived_ns
+        elif slow and not self._dated:
+            self._least_delay_ns = min(self._least_delay_ns or 0, self.time_ns(arrived_ns) - out)
+        self._last_ns, self._arrived_ns, self._unstamped = out, arrived_ns, said_ns is None
         return out
 
     def _follow(self, delay_ns: int, waited_ns: int) -> int:

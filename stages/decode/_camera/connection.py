@@ -354,7 +354,7 @@ class Connection(threading.Thread):
         if context.width and context.height:
             self._options.check_size(shown, context.width, context.height)
         # Without the first pictures, FFmpeg only guesses it.
-        rate = 0.0 if self._again else float(stream.average_rate or stream.guessed_rate or 0)
+        rate = 0.0 if self._again else float(stream.average_rate or _guessed_rate(stream) or 0)
         fps = rate if 0 < rate <= self._options.max_fps else None
         self.stream = StreamFormat(context.name, container.format.name, fps)
         return stream
@@ -374,6 +374,12 @@ class Connection(threading.Thread):
             return trouble
         said = getattr(error, "strerror", None) or type(error).__name__
         return Trouble(one_line(str(said)).replace(self._source.uri, named(self._source)))
+
+
+def _guessed_rate(stream: VideoStream) -> Fraction | None:
+    """Return FFmpeg's guess of the frame rate; after few pictures of H.264, it counts fields."""
+    stated, guessed = stream.codec_context.framerate, stream.guessed_rate
+    return stated if stated and guessed == 2 * stated else guessed
 
 
 def _copied(packet: Packet[Any]) -> Packet[Any]:

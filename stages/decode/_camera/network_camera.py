@@ -45,8 +45,8 @@ NO_LOGIN = Trouble(
 )
 REFUSES = Trouble("it refuses this stream (4xx)", "perhaps too many programs read it already")
 TLS_ENDED = Trouble(
-    "the encrypted connection broke off",
-    "check the network of the camera; if its pictures are far apart, raise decode.connect_s",
+    "the encrypted connection broke off (if pictures are seconds apart, raise decode.connect_s)",
+    "check the network of the camera",
 )
 """After any read that fails, even by a timeout, GnuTLS refuses all further ones."""
 LOGGED = {

@@ -50,6 +50,40 @@ def test_the_clock_fills_in_what_the_camera_does_not_say() -> None:
     assert clock.place(None, 5 * 10**9) == 5 * 10**9, "a camera may be slower than it says"
 
 
+@pytest.mark.parametrize("stated_s", [1, 2.5, 5, 6])
+def test_a_slow_camera_without_timestamps_is_timed_by_its_arrivals(stated_s: float) -> None:
+    arrivals = np.arange(1000) * 5 * 10**9 + np.random.default_rng(0).integers(0, 2 * 10**8, 1000)
+    clock = CameraClock(round(1e9 * stated_s))
+    times = [clock.place(None, arrived) for arrived in arrivals.tolist()]
+    assert np.abs(times - arrivals).max() < 0.2e9
+
+
+def test_a_slow_camera_is_dated_by_first_frames_without_timestamps() -> None:
+    clock = CameraClock(5 * 10**9)
+    assert [clock.place(None, 10**10) for _ in range(2)] == [0, 5 * 10**9]
+    assert clock.backdate() == 5 * 10**9
+
+
+def test_a_single_late_frame_without_a_timestamp_keeps_the_pace() -> None:
+    clock = CameraClock(3 * 10**9)
+    clock.place(0, 0)
+    assert clock.place(None, 5 * 10**9) == 3 * 10**9
+
+
+@pytest.mark.slow
+def test_a_camera_whose_pictures_are_farther_apart_than_a_read_waits(tmp_path: Path) -> None:
+    """FFmpeg loses their timestamps, and has seen too few to measure the frame rate."""
+    options = {"g": "2", "bf": "0"}
+    film = write_video(tmp_path / "slow.mp4", map(numbered, range(30)), rate=1, options=options)
+    with (
+        Loopback(film) as server,
+        closing(connect(server.url(), read_s=0.8, connect_s=2)) as reader,
+    ):
+        times = [picture.pts_ns for picture in islice(reader.scan(), 6)]
+    assert reader.probe.fps == 1
+    assert np.median(np.diff(times)) == pytest.approx(1e9, abs=0.25e9)
+
+
 @pytest.mark.parametrize(("speed", "early_s"), [(1.001, 0), (0.999, 0), (1, 2)])
 def test_a_clock_that_drifts_stays_with_that_of_this_machine(speed: float, early_s: float) -> None:
     """For an hour, with up to 0.2 s of delay; or after a burst of the last 2 s at the start."""

@@ -84,7 +84,7 @@ def test_a_slow_camera_behind_a_redirect_loses_it_once(slow_film: Path, certific
     with Loopback(slow_film, tls=certificate) as server, answering(redirect(server.url())) as port:
         numbers = first_numbers(f"rtsp://127.0.0.1:{port}/live", reported, 4, segment=1)
     assert numbers == list(range(4))
-    assert reported.warnings[0].endswith("the encrypted connection broke off")
+    assert "the encrypted connection broke off" in reported.warnings[0]
 
 
 @pytest.mark.slow
