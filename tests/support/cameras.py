@@ -1,6 +1,9 @@
 """Reads a camera as a test needs it."""
 
-from collections.abc import Iterator
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import pytest
@@ -11,6 +14,7 @@ from stages.decode._camera.reader import CameraReader
 from stages.decode.camera import Config, Model
 from tests.support.media import Reported, number_of
 
+Answer = Callable[[socket.socket], object]
 QUICK = {"read_s": 2.0, "connect_s": 5.0, "retry_first_s": 0.05, "retry_longest_s": 0.2}
 
 
@@ -41,3 +45,21 @@ def message(url: str, **options: Any) -> str:
     assert "hunter2" not in text + repr(caught.value.__cause__)
     assert text.startswith("cannot read rtsp://***@camera: ")
     return text
+
+
+@contextmanager
+def answering(answer: Answer) -> Iterator[int]:
+    """Yield the port of a server that answers each connection in one way, and closes it."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def serve() -> None:
+            with suppress(OSError):
+                while True:
+                    with listener.accept()[0] as client, suppress(OSError):
+                        answer(client)
+
+        threading.Thread(target=serve, daemon=True).start()
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)

@@ -5,7 +5,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from fractions import Fraction
 from itertools import islice, pairwise
 from pathlib import Path
@@ -21,7 +21,7 @@ from stages.decode._camera.connection import Connection
 from stages.decode._camera.drop_oldest import DropOldest
 from stages.decode._video.decoder import PictureDecoder
 from stages.decode.camera import Config
-from tests.support.cameras import connect, figures, message, segments
+from tests.support.cameras import answering, connect, figures, message, segments
 from tests.support.joined import Part, display_orientation, write_joined
 from tests.support.media import Reported, number_of, numbered, write_video
 from tests.support.rtsp_server import Loopback
@@ -494,18 +494,7 @@ def test_why_the_first_connection_fails(film: Path) -> None:
     ids=["http", "ssh", "garbage", "nothing", "refusal", "fault"],
 )
 def test_why_what_listens_there_is_no_camera(answer: bytes, why: str) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-
-        def speak() -> None:
-            # The first connection only checks that the port is open.
-            for _ in range(2):
-                client, _ = listener.accept()
-                with client, suppress(OSError):
-                    if client.recv(4096):
-                        client.sendall(answer)
-
-        threading.Thread(target=speak, daemon=True).start()
-        port = listener.getsockname()[1]
+    with answering(lambda client: client.recv(4096) and client.sendall(answer)) as port:
         assert why in message(f"rtsp://u:hunter2@127.0.0.1:{port}/live", connect_s=2)
 
 

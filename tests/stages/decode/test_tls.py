@@ -3,19 +3,16 @@
 import shutil
 import socket
 import ssl
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from itertools import islice
 from pathlib import Path
 
 import pytest
 
-from tests.support.cameras import connect, message, segments
+from tests.support.cameras import Answer, answering, connect, message, segments
 from tests.support.media import Reported, number_of, numbered, write_video
 from tests.support.rtsp_server import Loopback, certify, tls_context
 
-Answer = Callable[[socket.socket], object]
 PATIENT = {"read_s": 0.5, "connect_s": 30, "tls_verify": False}
 
 
@@ -37,24 +34,6 @@ def slow_film(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A picture every second."""
     path = tmp_path_factory.mktemp("tls") / "slow.mp4"
     return write_video(path, map(numbered, range(60)), rate=1, options={"g": "2", "bf": "0"})
-
-
-@contextmanager
-def answering(answer: Answer) -> Iterator[int]:
-    """Yield the port of a server that answers each connection in one way, and closes it."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-
-        def serve() -> None:
-            with suppress(OSError):
-                while True:
-                    with listener.accept()[0] as client, suppress(OSError):
-                        answer(client)
-
-        threading.Thread(target=serve, daemon=True).start()
-        try:
-            yield listener.getsockname()[1]
-        finally:
-            listener.shutdown(socket.SHUT_RDWR)
 
 
 def redirect(url: str) -> Answer:
