@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import argparse
+import hashlib
 import json
 from collections.abc import Callable, Iterable
 from dataclasses import asdict
+from functools import cache
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-__all__ = ["measured", "options"]
+from tests.support.paths import ROOT
+
+__all__ = ["code_version", "measured", "options"]
+
+SOURCES = ("pipeline/**/*.py", "stages/**/*.py", "configs/**/*.yaml", "requirements.lock")
+"""Files whose content determines the results."""
 
 
 class Named(Protocol):
@@ -38,22 +45,34 @@ def options(
     return parser.parse_args()
 
 
+@cache
+def code_version(root: Path = ROOT) -> str:
+    """Return a short hash of the `SOURCES` of a checkout, committed or not."""
+    digest = hashlib.sha256()
+    for file in sorted(file for pattern in SOURCES for file in root.glob(pattern)):
+        digest.update(hashlib.sha256(file.read_bytes()).digest())
+    return digest.hexdigest()[:10]
+
+
 def measured(
     path: Path,
     kind: Callable[..., Result],
     cases: Iterable[Case],
     measure: Callable[[Case], Result],
 ) -> list[Result]:
-    """Return the results in a file, after measuring the cases that it lacks."""
-    known: list[dict[str, Any]] = []
+    """Return the results in a file, after measuring the cases that it lacks.
+
+    Results of another `code_version` stay in the file, but do not count.
+    """
+    code, rows = code_version(), list[dict[str, Any]]()
     if path.exists():
-        known = [json.loads(row) for row in path.read_text().splitlines()]
-    results = [kind(**row) for row in known]
+        rows = [json.loads(row) for row in path.read_text().splitlines()]
+    results = [kind(**row) for row in rows if row.pop("code", None) == code]
     done = {(result.kind, result.name) for result in results}
     with path.open("a") as file:
         for case in cases:
             if (case.kind, case.name) not in done:
                 results.append(measure(case))
-                file.write(json.dumps(asdict(results[-1])) + "\n")
+                file.write(json.dumps(asdict(results[-1]) | {"code": code}) + "\n")
                 file.flush()
     return results

@@ -32,8 +32,8 @@ of `reel3d run` on the film up to there, which takes all the time it needs.
 half (bar: 1 MB an hour in all), the places, and what became of the frames. Memory varies by tens of
 MB within seconds, so the slope is also given for the median of each minute.
 
-Films, runs and results are kept in a folder; an interrupted benchmark continues. To measure again,
-delete `live.jsonl` there.
+Films, runs and results are kept in a folder; an interrupted benchmark continues. To measure the same
+code again, delete `live.jsonl` there.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet as pq
 
-from benchmarks.continued import measured
+from benchmarks.continued import code_version, measured
 from benchmarks.live_films import FOLDER, VARIED, Filmed, filmed, to_and_fro
 from benchmarks.live_run import CLOUD, TRAJECTORY, State, Usage, Watched, watched
 from benchmarks.live_score import (
@@ -223,7 +223,7 @@ def places(run: Watched) -> int:
 
 def file_cloud(film: Filmed, folder: Path, seconds: float) -> Array:
     """Return the cloud [N, 3] of `reel3d run` on the start of a film, which is run once."""
-    out = folder / "files" / f"{film.name}-{seconds:g}"
+    out = folder / "files" / code_version() / f"{film.name}-{seconds:g}"
     if not (out / "manifest.json").exists():
         # The command refuses the folder of a run that was interrupted.
         shutil.rmtree(out, ignore_errors=True)

@@ -30,6 +30,7 @@ from typing import Any
 import numpy as np
 
 import pipeline
+from benchmarks.continued import code_version
 from benchmarks.live_films import FOLDER
 from pipeline.search import Question, search
 from stages._geometry.transforms import align_cameras
@@ -59,7 +60,7 @@ def things(seeds: list[int]) -> None:
     for number, seed in enumerate(seeds):
         wanted = SETS[number % len(SETS)]
         scene = furnished(seed, wanted, fps=FPS)
-        run = _run(scene, FOLDER / f"things-{seed}")
+        run = _run(scene, FOLDER / code_version() / f"things-{seed}")
         row = np.sum([_asked(run, scene, n) for n in range(len(wanted))], axis=0)
         total += row
         print(f"| {seed} | " + " | ".join(map(str, row)) + " |", flush=True)
