@@ -1,4 +1,4 @@
-"""FFmpeg's messages to one thread: the only place where it reports lost RTP packets.
+"""FFmpeg's messages to one thread: the only place where it reports lost RTP packets and redirects.
 
 They may contain the URL with its password, so they are searched, but never shown.
 """
@@ -19,7 +19,7 @@ MISSED = re.compile(r"RTP: missed (\d+) packets")
 
 
 class FFmpegLog:
-    """Context manager that collects the warnings and errors of the thread that creates it.
+    """Context manager that collects the messages of the thread that creates it.
 
     Decoders with threads must be flushed before they are freed: PyAV holds the GIL meanwhile, and
     a thread that logs waits for it.
@@ -39,7 +39,7 @@ class FFmpegLog:
             others = logging.getLogger("libav")
             others.propagate, others.handlers = False, [logging.NullHandler()]
             av.logging.set_skip_repeated(False)
-            av.logging.set_level(av.logging.WARNING)
+            av.logging.set_level(av.logging.INFO)
         return self
 
     def __exit__(self, *exc: object) -> None:

@@ -36,6 +36,9 @@ INTERRUPTED = 2
 lost."""
 LONGEST_LOGIN, LONGEST_PATH = 127, 2047
 """Lengths at which FFmpeg (8.1) silently cuts `user:password`, and the path with its query."""
+MOST_REDIRECTS = 20
+"""Number of redirects beyond which they count as a loop, as in browsers. FFmpeg has no limit: it
+follows them until `connect_s` has passed, and then fails with an arbitrary error."""
 
 IS_IT_ON = "check the address, and that the camera is on"
 NO_LOGIN = Trouble(
@@ -148,6 +151,8 @@ class NetworkCamera:
         self, error: Exception, log: str, *, connected: bool, silence: str
     ) -> Trouble | None:
         """Return what an error means; see `CameraInput`."""
+        if log.count("Redirecting to ") > MOST_REDIRECTS:
+            return Trouble("it redirects in a loop", "check the address, and any relay in between")
         if isinstance(error, av.error.HTTPClientError) and (trouble := _too_long(self._uri)):
             return trouble
         if isinstance(error, av.error.HTTPUnauthorizedError) and "@" not in self._uri:

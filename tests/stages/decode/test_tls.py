@@ -124,3 +124,9 @@ def test_a_camera_that_asks_for_a_client_certificate(certificate: Path) -> None:
     with answering(answer) as port:
         text = message(f"rtsps://127.0.0.1:{port}/live", tls_verify=False)
     assert "refuses the encrypted connection" in text
+
+
+def test_a_camera_that_redirects_to_itself() -> None:
+    with answering(lambda client: redirect(url)(client)) as port:
+        url = f"rtsp://127.0.0.1:{port}/live"
+        assert "it redirects in a loop" in message(url, connect_s=2)
