@@ -32,8 +32,8 @@ of `reel3d run` on the film up to there, which takes all the time it needs.
 half (bar: 1 MB an hour in all), the places, and what became of the frames. Memory varies by tens of
 MB within seconds, so the slope is also given for the median of each minute.
 
-Films, runs and results are kept in a folder; an interrupted benchmark continues. To measure the same
-code again, delete `live.jsonl` there.
+Films, runs and results are kept in a folder; an interrupted benchmark continues. To measure the
+same code again, delete `live.jsonl` there.
 """
 
 from __future__ import annotations

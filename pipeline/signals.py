@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Mapping
 from typing import Any
+
+from pipeline.interpreter import PYTHON, search_path
 
 __all__ = ["STOP_SIGNALS", "start_child"]
 
@@ -26,9 +27,9 @@ def start_child(
     Unlike ignoring them, this holds if a library installs a handler, as pycolmap does for SIGTERM.
     `options` are those of `subprocess.Popen`.
     """
-    env = {**env, "PYTHONPATH": os.pathsep.join(entry for entry in sys.path if entry)}
+    env = {**env, **search_path()}
     before = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
-        return subprocess.Popen([sys.executable, "-m", module, *arguments], env=env, **options)
+        return subprocess.Popen([*PYTHON, "-m", module, *arguments], env=env, **options)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)

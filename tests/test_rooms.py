@@ -15,7 +15,7 @@ import pytest
 from tests.support.paths import ROOT
 
 ROOMS = (
-    ("errors",),
+    ("errors", "interpreter"),
     ("version", "atomic", "machine", "native_threads", "running_time", "shared_memory", "signals"),
     ("worker_process",),
     ("weights",),
@@ -38,7 +38,10 @@ ROOMS = (
 LIBRARIES = ("_kernels", "_geometry", "_networks", "_gaussians", "_formats", "_rendering", "_pages")
 """Of `stages/`, from the bottom up; every step stands above all of them."""
 
-OPEN_TO_STAGES = ("contract", "weights", "errors", "atomic", "machine", "shared_memory")
+OPEN_TO_STAGES = (
+    *("contract", "weights"),
+    *("errors", "atomic", "interpreter", "machine", "shared_memory"),
+)
 """All that a stage may import of `pipeline/`."""
 
 FOLDERS_OF_STEPS = {

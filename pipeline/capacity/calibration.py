@@ -7,10 +7,10 @@ sampler selects, and so the cost of a second of video, depends on its content.
 
 from __future__ import annotations
 
+import os
 import platform
 import resource
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -30,6 +30,7 @@ from pipeline.capacity.profiler import Profile, StageProfile, profile_run
 from pipeline.config import RunConfig
 from pipeline.contract import Probe
 from pipeline.errors import UsageError
+from pipeline.interpreter import PYTHON, search_path
 from pipeline.machine import cpu_count
 
 __all__ = ["costs_of", "make_film", "measure"]
@@ -209,7 +210,8 @@ _children: dict[tuple[str, ...], float] = {}
 def _child_s(words: list[str]) -> float:
     if tuple(words) not in _children:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        subprocess.run([sys.executable, "-c", START, *words], check=True, capture_output=True)
+        command, env = [*PYTHON, "-c", START, *words], os.environ | search_path()
+        subprocess.run(command, env=env, check=True, capture_output=True)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         spent = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
         _children[tuple(words)] = spent

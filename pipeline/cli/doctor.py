@@ -25,6 +25,7 @@ from rich.markup import escape
 from pipeline.chain import ORDER
 from pipeline.contract.stage import models
 from pipeline.errors import SYSTEM_PACKAGES
+from pipeline.interpreter import PYTHON, search_path
 from pipeline.machine import cpu_count, memory
 
 __all__ = ["Finding", "examine"]
@@ -169,7 +170,12 @@ def _output(code: str) -> Output:
     """Run Python code in a separate process, since some libraries abort it on failure."""
     try:
         done = subprocess.run(
-            [sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False
+            [*PYTHON, "-c", code],
+            env=os.environ | search_path(),
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
         )
     except subprocess.TimeoutExpired as error:
         said = error.stdout.decode(errors="replace") if isinstance(error.stdout, bytes) else ""

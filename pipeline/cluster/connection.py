@@ -15,7 +15,7 @@ from pipeline.cluster.auth import Token, find_token
 from pipeline.cluster.idle_actors import IdleActorPool
 from pipeline.cluster.liveness import Liveness
 from pipeline.cluster.local_ray import line_of, own, own_signals
-from pipeline.cluster.ray_internals import loopback, silent_daemons
+from pipeline.cluster.ray_internals import loopback, own_search_path, silent_daemons
 from pipeline.errors import UsageError
 from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.scheduling import STORE_SHARE, ResourceClaim, WorkerPool, resource_claim, share_gpus
@@ -175,7 +175,7 @@ def _others(address: str) -> Generator[None]:
     live = {name: os.environ[name] for name in LIVE_SETTINGS if name in os.environ}
     try:
         try:
-            with loopback(_only_on_loopback(address)), silent_daemons():
+            with loopback(_only_on_loopback(address)), silent_daemons(), own_search_path():
                 ray.init(
                     address=address,
                     runtime_env={"env_vars": live} if live else None,

@@ -19,6 +19,7 @@ from pipeline.cluster.ray_internals import (
     loopback,
     only_what_is_needed,
     own_process_groups,
+    own_search_path,
     patient_start,
     read_token,
     silent_daemons,
@@ -88,7 +89,7 @@ def start_ray(**options: Any) -> None:
 
     for left in reversed(range(STARTS)):
         try:
-            with patient_start(), own_process_groups():
+            with patient_start(), own_process_groups(), own_search_path():
                 ray.init(
                     address="local",
                     include_dashboard=False,

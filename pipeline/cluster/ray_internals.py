@@ -23,6 +23,7 @@ __all__ = [
     "loopback",
     "only_what_is_needed",
     "own_process_groups",
+    "own_search_path",
     "patient_start",
     "read_token",
     "silent_daemons",
@@ -63,6 +64,25 @@ def replaced(where: str, value: Any, effect: str) -> Generator[bool]:
         yield True
     finally:
         setattr(owner, name, before)
+
+
+@contextmanager
+def own_search_path() -> Generator[None]:
+    """Within the block, `ray.init` gives workers only folders that this process imports from.
+
+    It would put the current folder first, so that any `pipeline.py` there would be executed.
+    """
+    where = "ray.job_config:JobConfig._serialize"
+    serialize: Any = (_find(where) or [None])[-1]
+
+    def filtered(config: Any) -> Any:
+        own = set(map(os.path.abspath, sys.path))
+        folders = getattr(config, "_py_driver_sys_path", [])
+        folders[:] = [folder for folder in folders if os.path.abspath(folder) in own]
+        return serialize(config)
+
+    with replaced(where, filtered, "workers import Python files of the current folder"):
+        yield
 
 
 def _find(where: str) -> tuple[Any, str, Any] | None:

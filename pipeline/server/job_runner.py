@@ -7,13 +7,13 @@ import logging
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from contextlib import suppress
 from typing import IO, Any
 
 from pipeline.errors import Reel3dError, WorkerDied
+from pipeline.interpreter import PYTHON, search_path
 from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.server.jobs import Job, Jobs, State
 from pipeline.sources import is_camera
@@ -148,15 +148,14 @@ class JobRunner:
             "address": self._address,
         }
         live = is_camera(job.source)
-        path = os.pathsep.join(entry for entry in sys.path if entry)
         process = subprocess.Popen(
-            [sys.executable, "-m", "pipeline.server.job_process"],
+            [*PYTHON, "-m", "pipeline.server.job_process"],
             # The process ends itself when this pipe is closed, as it is when the server dies.
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,
-            env={**(LIVE_SETTINGS if live else {}), **os.environ, "PYTHONPATH": path},
+            env={**(LIVE_SETTINGS if live else {}), **os.environ, **search_path()},
             # While it lives, no other server runs the job.
             pass_fds=[held.fileno()],
         )

@@ -27,6 +27,7 @@ from torch.utils import cpp_extension
 
 from pipeline.atomic import replacing
 from pipeline.errors import UsageError, require
+from pipeline.interpreter import PYTHON, search_path
 from pipeline.machine import cpu_count, memory
 
 __all__ = ["provide_kernels"]
@@ -89,7 +90,7 @@ def _compile_once(folder: Path, architectures: str) -> None:
     # ninja comes with gsplat, into an environment that need not be activated.
     settings = {
         "PATH": os.pathsep.join([sysconfig.get_path("scripts"), *os.get_exec_path()]),
-        "PYTHONPATH": os.pathsep.join(entry for entry in sys.path if entry),
+        **search_path(),
         "TORCH_CUDA_ARCH_LIST": architectures,
     }
     output = folder / "build.log"
@@ -99,7 +100,7 @@ def _compile_once(folder: Path, architectures: str) -> None:
             return
         with output.open("w") as file:
             done = subprocess.run(
-                [sys.executable, "-m", __name__, str(folder)],
+                [*PYTHON, "-m", __name__, str(folder)],
                 env={"MAX_JOBS": str(jobs), **os.environ, **settings},
                 stdin=subprocess.DEVNULL,
                 stdout=file,

@@ -16,10 +16,10 @@ import numpy as np
 import numpy.typing as npt
 from pydantic import Field
 
-import stages
 from pipeline.atomic import replacing
 from pipeline.contract import Options, Viewer
 from pipeline.errors import UsageError, later
+from pipeline.interpreter import PYTHON, search_path
 from stages._rendering.overview import overview
 from stages._rendering.scene import Scene, read_scene
 from stages._rendering.splat_renderer import SplatRenderer, write_png
@@ -133,21 +133,11 @@ def _has_display() -> bool:
 
 def _draw(how: str, what: str, folder: Path, *arguments: str, timeout_s: float | None) -> str:
     """Draw in a separate process; return a short description of the error, or ""."""
-    root = str(Path(stages.__path__[0]).parent)
-    paths = [root, os.environ.get("PYTHONPATH", "")]
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(p for p in paths if p)}
-    command = [
-        sys.executable,
-        "-m",
-        "stages.view._open3d_process",
-        how,
-        what,
-        str(folder.resolve()),
-    ]
+    command = [*PYTHON, "-m", "stages.view._open3d_process", how, what, str(folder.resolve())]
     try:
         done = subprocess.run(
             [*command, *arguments],
-            env=environment,
+            env=os.environ | search_path(),
             capture_output=True,
             text=True,
             errors="replace",
