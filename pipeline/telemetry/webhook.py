@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import http.client
+import ipaddress
 import math
 import random
 import re
@@ -83,7 +84,11 @@ class Webhook:
         self._closes_at = math.inf
         self._thread = threading.Thread(target=self._run, name="webhook", daemon=True)
         self._connections = _TimeLimit()
-        self._opener = urllib.request.build_opener(_NoRedirects, self._connections)
+        proxies = _proxies(self._url)
+        self._route = f" through the proxy in {next(iter(proxies))}_proxy" if proxies else ""
+        self._opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler(proxies), _NoRedirects, self._connections
+        )
         self.taken = self.delivered = 0
 
     @property
@@ -173,11 +178,16 @@ class Webhook:
             ) from None
         except (OSError, http.client.HTTPException) as error:
             raise _explained(error) from None
+        except ValueError:
+            # That of the proxy: the other one was checked. The error's text may hold its password.
+            raise _Refused("its address is not of the form http://host:port", tries=1) from None
 
     def _tell(self, why: str) -> None:
         if why not in self._reported:
             self._reported.add(why)
-            self._report(f"events do not reach {self._shown}: {why}; the run continues")
+            self._report(
+                f"events do not reach {self._shown}{self._route}: {why}; the run continues"
+            )
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
@@ -225,7 +235,7 @@ class _TimeLimit(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
 
 def _explained(error: Exception) -> _Refused:
     """Return what a failed request means, without the words of the error: they may hold the URL."""
-    reason = getattr(error, "reason", error)
+    reason = error.reason if isinstance(error, urllib.error.URLError) else error
     # Errors before the request was sent come as a URLError: the receiver has not seen the event.
     tries = None if isinstance(error, urllib.error.URLError) else TRIES
     if isinstance(reason, TimeoutError):
@@ -240,9 +250,23 @@ def _explained(error: Exception) -> _Refused:
         why = f"there is no secure connection to it ({reason.reason})"
     elif isinstance(reason, http.client.HTTPException | ConnectionError):
         why = "it closes the connection, or does not speak HTTP"
+    elif tunnel := re.match(r"Tunnel connection failed: ([0-9]{3})", str(reason)):
+        why = f"it answers {tunnel[1]} {http.client.responses.get(int(tunnel[1]), '')}"
     else:
         why = f"it cannot be reached ({getattr(reason, 'strerror', None) or type(reason).__name__})"
     return _Refused(why, tries=tries)
+
+
+def _proxies(url: str) -> dict[str, str]:
+    """Return the proxy of the environment for a URL, by its scheme; none for this machine."""
+    parts = urlsplit(url)
+    try:
+        local = ipaddress.ip_address(parts.hostname or "").is_loopback
+    except ValueError:
+        local = parts.hostname == "localhost"
+    proxy = urllib.request.getproxies().get(parts.scheme)
+    direct = local or urllib.request.proxy_bypass(parts.netloc)
+    return {parts.scheme: proxy} if proxy and not direct else {}
 
 
 def _address(url: str) -> tuple[str, str, str]:
@@ -253,8 +277,14 @@ def _address(url: str) -> tuple[str, str, str]:
     try:
         parts = urlsplit(with_login(url))
         valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        # Fails for an empty or overlong part of the name.
+        (parts.hostname or "").encode("idna")
     except ValueError:
         parts, valid = urlsplit(""), False
+    given = urlsplit(url) if valid else parts
+    if "@" in given.fragment or ("@" in given.netloc and "@" in given.path + given.query):
+        # A part of the password would be taken for the host.
+        raise UsageError("in the login of --webhook, write @ / ? and # as %40 %2F %3F and %23")
     if not valid or not re.fullmatch("[!-~]+", url):
         got = re.split("[/?#]", url.rpartition("@")[2])[0]
         raise UsageError(f"--webhook takes an address such as https://host/path, got '{got}…'")

@@ -211,10 +211,59 @@ def test_what_does_not_speak_the_protocol_is_named() -> None:
 
 
 @pytest.mark.parametrize(
-    "url", ["hook", "ftp://u:pw@host/x", "https://", "http://u:p/w@host:x", "http://h/a b", ""]
+    "url",
+    [
+        "hook",
+        "ftp://u:pw@host/x",
+        "https://",
+        "http://u:p/w@host:x",
+        "http://h/a b",
+        "",
+        "http://a..b",
+    ],
 )
 def test_what_is_no_address_is_refused_at_once(url: str) -> None:
     with pytest.raises(UsageError, match="takes an address such as https://host/path") as caught:
         Webhook(url, print)
     assert "p/w" not in str(caught.value)
     assert "pw" not in str(caught.value)
+
+
+@pytest.mark.parametrize("password", ["h@unter2#z", "h@unter2/z", "h@unter2?z", "1#unter2"])
+def test_a_part_of_a_password_is_not_taken_for_the_host(password: str) -> None:
+    with pytest.raises(UsageError, match="as %40 %2F %3F and %23") as caught:
+        Webhook(f"http://bob:{password}@host/x", print)
+    assert "unter2" not in str(caught.value)
+
+
+def test_a_path_may_hold_an_at_sign() -> None:
+    with serving() as server:
+        assert send(f"http://127.0.0.1:{server.server_port}/a@b")[1] == []
+
+
+@pytest.fixture
+def proxied(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(module, "CLOSE_S", 0.5)
+    return monkeypatch
+
+
+def test_only_other_machines_are_reached_through_a_proxy(proxied: pytest.MonkeyPatch) -> None:
+    with serving() as proxy, serving() as server:
+        proxied.setenv("http_proxy", f"http://127.0.0.1:{proxy.server_port}")
+        send(f"http://127.0.0.1:{server.server_port}", 1)
+        send(f"http://localhost:{server.server_port}", 1)
+        send("http://no.such.invalid/x", 3)
+    assert (server.got, proxy.got) == ([0, 0], [0, 1, 2])
+
+
+def test_trouble_with_a_proxy_names_it_without_its_password(proxied: pytest.MonkeyPatch) -> None:
+    start = "events do not reach https://a.invalid through the proxy in https_proxy: "
+    with serving() as proxy:
+        for address, why in (
+            ("http:/bob:hunter2@proxy:3128", "its address is not of the form http://host:port"),
+            (f"http://bob:hunter2@127.0.0.1:{proxy.server_port}", "it answers 501 Not Implemented"),
+        ):
+            proxied.setenv("https_proxy", address)
+            assert send("https://a.invalid", 1)[1][0] == f"{start}{why}; the run continues"
