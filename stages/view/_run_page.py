@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import numpy as np
@@ -24,6 +25,8 @@ __all__ = ["RunPage"]
 
 CONFIG = "config.yaml"
 """A run folder has it, that of a place does not."""
+STATUS_EVERY_S = 0.5
+"""Interval at which the status of a live run is renewed while the scene is updated, s."""
 
 
 class RunPage:
@@ -74,10 +77,19 @@ class RunPage:
             self._server.scene.reset()
             self._server.gui.reset()
             self._begin(root, place)
+        # Beside a run that takes all cores, a new cloud can take many seconds.
+        with ThreadPoolExecutor(1) as pool:
+            scenes = pool.submit(self._update_scenes)
+            while wait([scenes], STATUS_EVERY_S).not_done:
+                if not (root / MANIFEST).is_file():
+                    self.panel.update_status()
+        scenes.result()
+        self.panel.update()
+
+    def _update_scenes(self) -> None:
         self.scene.update()
         if self.compared is not None:
             self.compared.update()
-        self.panel.update()
 
     def _begin(self, root: Path, place: Path) -> None:
         # Parts have the name of their time, which is too long for a title.

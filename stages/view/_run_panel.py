@@ -118,6 +118,14 @@ class RunPanel:
             self._switches["splats"].visible = self._had_splats
             self._switches["cloud"].value = not self._had_splats
             self._show_layers()
+        self.update_status()
+        if self._moments is None and self._is_finished():
+            self._add_time_slider()
+        if self._shown is not None:
+            self._show_layers()
+
+    def update_status(self) -> None:
+        """Show the newest picture, events and state; the scene may be updated meanwhile."""
         if self._changes.of(PREVIEW):
             self._show_picture()
         # While a camera runs, the sorted file lags behind its feed.
@@ -130,7 +138,7 @@ class RunPanel:
         lines = [
             self._folder.name if self._folder.name != self._title else "",
             *(self._run_state(), self._tracking_state(), self._load_state()),
-            *(text for scene in self._scenes.values() for text in scene.problems.values()),
+            *(text for scene in self._scenes.values() for text in [*scene.problems.values()]),
         ]
         others = (*further_places(self._folder), *earlier_places(self._folder))
         places = (MAIN, *(path.name for path in others))
@@ -144,11 +152,6 @@ class RunPanel:
         content = f'<div style="padding: 0.5em 1em">{content}</div>'
         if content != self._state.content:
             self._state.content = content
-
-        if self._moments is None and self._is_finished():
-            self._add_time_slider()
-        if self._shown is not None:
-            self._show_layers()
 
     def _show_layers(self) -> None:
         chosen = None if self._shown is None else self._shown.value

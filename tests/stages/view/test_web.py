@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import socket
+import time
 from pathlib import Path
 
 import numpy as np
@@ -12,6 +13,7 @@ import pytest
 
 from pipeline.atomic import write_text
 from pipeline.contract import Context
+from pipeline.contract.event_feed import FEED, append_to_feed
 from pipeline.contract.recording import NEWEST
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
@@ -200,6 +202,23 @@ def test_a_place_that_the_camera_has_left_can_be_chosen_until_it_is_gone(server,
     assert shown() == pytest.approx(cloud.xyz + 5, abs=1e-5)
     shutil.rmtree(earlier)
     assert shown() == pytest.approx(cloud.xyz, abs=1e-5)
+
+
+def test_events_are_shown_while_a_cloud_is_still_being_read(server, run_folder, monkeypatch):
+    page = RunPage(server, run_folder, most_points=10**6, most_splats=1000)
+    page.update()
+    (run_folder / FEED).parent.mkdir(exist_ok=True)
+
+    def slowly() -> None:
+        event = {"kind": "camera", "label": "pan-left", "start_s": 1.0, "end_s": 2.0}
+        append_to_feed(run_folder, [json.dumps(event) + "\n"])
+        end = time.monotonic() + 20
+        while "pan-left" not in page.panel._events.content:
+            assert time.monotonic() < end
+            time.sleep(0.02)
+
+    monkeypatch.setattr(page.scene, "update", slowly)
+    page.update()
 
 
 def test_the_whole_of_a_long_way_can_be_chosen(server, run_folder):
