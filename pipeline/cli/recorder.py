@@ -9,7 +9,6 @@ priority meanwhile.
 from __future__ import annotations
 
 import argparse
-import json
 import math
 import threading
 import time
@@ -142,7 +141,7 @@ class Recorder:
         with ExitStack() as stack:
             for receiver in receivers:
                 # Each has its own, since standard output may block.
-                follower = EventFollower({}, self._without_repeats(receiver))
+                follower = EventFollower({}, receiver, self._is_no_repeat)
                 self._followers.append(stack.enter_context(follower))
             try:
                 while self._step():
@@ -150,7 +149,8 @@ class Recorder:
             finally:
                 for part in self._running:
                     part.kill()
-        return self._exit_code
+        lost = any(follower.lost for follower in self._followers)
+        return max(self._exit_code, PartNotMade.exit_code) if lost else self._exit_code
 
     def _step(self) -> bool:
         """Do what is due; return whether anything is left to do."""
@@ -350,21 +350,12 @@ class Recorder:
             self._warned.add(text)
             self._warn(text)
 
-    def _without_repeats(self, receiver: Receiver) -> Receiver:
-        """Leave out events that begin after the first frame of a later part, which has them too."""
-
-        def take(line: str) -> None:
-            if line.startswith("{"):
-                event = json.loads(line)
-                # Not by their names, since the clock may have been set back.
-                since = dropwhile(lambda p: p.folder.name != event["part"], list(self._latest))
-                later = list(since)[1:]
-                starts = [p.started_ns for p in later if p.started_ns is not None]
-                if starts and event.get("start_utc", "") >= utc_text(min(starts)):
-                    return
-            receiver(line)
-
-        return take
+    def _is_no_repeat(self, event: dict[str, Any]) -> bool:
+        """Return False for an event that a later part has too: it begins after its first frame."""
+        # Not by their names, since the clock may have been set back.
+        since = dropwhile(lambda part: part.folder.name != event["part"], list(self._latest))
+        starts = [part.started_ns for part in list(since)[1:] if part.started_ns is not None]
+        return not starts or event.get("start_utc", "") < utc_text(min(starts))
 
 
 def record_command(

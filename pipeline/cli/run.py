@@ -23,7 +23,7 @@ from pipeline.cli.standard_streams import print_line
 from pipeline.config import is_override
 from pipeline.contract import Source
 from pipeline.contract.wall_clock import is_live
-from pipeline.errors import DiskFull, Reel3dError, UsageError
+from pipeline.errors import DiskFull, OutputError, PartNotMade, Reel3dError, UsageError
 from pipeline.telemetry import EventFollower, ProgressListener, Receiver, RunListener
 
 T = TypeVar("T")
@@ -138,7 +138,12 @@ def run_command(
                 runs += 1
                 if not options.quiet:
                     _summarize(outcome, console)
-                print_line(outcome.folder, sys.stdout)
+                try:
+                    print_line(outcome.folder, sys.stdout)
+                except OutputError as error:
+                    said = f"{error}; the run is in {outcome.folder}"
+                    console.print(f"[yellow]reel3d:[/] {escape(said)}", soft_wrap=True)
+                    code = max(code, PartNotMade.exit_code)
             code = max(code, outcome.exit_code)
     if len(launch.sources) > 1 and runs:
         page = write_index(launch.parent)

@@ -6,12 +6,16 @@ A terminal may be closed or paused with Ctrl-S, and `tee` ends with the first Ct
 from __future__ import annotations
 
 import atexit
+import errno
 import io
 import os
+import select
 import sys
 import threading
 from contextlib import suppress
 from typing import Any, TextIO
+
+from pipeline.errors import OutputError
 
 __all__ = ["NonBlockingOutput", "discard", "guard_stderr", "open_missing_streams", "print_line"]
 
@@ -19,6 +23,8 @@ STDERR = 2
 PATIENCE_S = 0.5
 """Time after which a reader that takes nothing counts as stalled."""
 MOST_BACKLOG_BYTES = 1 << 20
+READER_GONE = (errno.EPIPE, errno.ECONNRESET, errno.EIO, errno.EBADF)
+"""Errors of a pipe, socket, terminal or descriptor that was closed."""
 OMITTED = b"\nreel3d: messages are missing here, since nothing read them\n"
 
 
@@ -78,8 +84,7 @@ class NonBlockingOutput(io.RawIOBase):
                 self._changed.wait_for(lambda: self._backlog)
                 data, self._backlog = self._backlog, bytearray()
             with suppress(OSError):
-                while data:
-                    del data[: os.write(self._descriptor, data)]
+                _write_all(self._descriptor, data)
 
 
 def open_missing_streams() -> None:
@@ -112,10 +117,33 @@ def discard(file: TextIO) -> None:
 
 
 def print_line(line: object, file: TextIO) -> bool:
-    """Print a line; return False if its reader is gone. Later lines are then discarded."""
+    """Print a line; return False if its reader is gone. After any failure, lines are discarded.
+
+    Raises:
+        OutputError: The line cannot be written for another reason, such as a full disk.
+    """
     try:
-        print(line, file=file, flush=True)
-    except (OSError, ValueError):
+        file.flush()
+        if isinstance(getattr(file, "buffer", None), io.BufferedWriter | io.FileIO):
+            # Past the buffer: a thread that waits with its lock would keep the process from ending.
+            _write_all(file.fileno(), os.fsencode(f"{line}\n"))
+        else:
+            print(line, file=file, flush=True)
+    except OSError as error:
         discard(file)
-        return False
+        if error.errno in READER_GONE:
+            return False
+        raise OutputError(f"standard output cannot be written ({error.strerror})") from None
     return True
+
+
+def _write_all(descriptor: int, data: bytes | bytearray) -> None:
+    """Wait until all is written, also if another program has set `O_NONBLOCK`."""
+    rest = memoryview(data)
+    while rest:
+        try:
+            rest = rest[os.write(descriptor, rest) :]
+        except BlockingIOError:
+            writable = select.poll()
+            writable.register(descriptor, select.POLLOUT)
+            writable.poll()

@@ -23,7 +23,7 @@ from pipeline.cli.run import run_command
 from pipeline.cli.shared_options import add_license_option, add_runner_options
 from pipeline.cli.standard_streams import print_line
 from pipeline.config import is_override, load, presets
-from pipeline.errors import PartNotMade, UsageError
+from pipeline.errors import OutputError, PartNotMade, UsageError
 from pipeline.sources import IMAGE_SUFFIXES, is_camera, mask, plain_path
 from pipeline.telemetry import Receiver
 
@@ -126,17 +126,18 @@ def _watch(options: argparse.Namespace, console: Console) -> int:
         raise UsageError(
             "--keep deletes the oldest parts of a run in parts; add --split, such as 1h"
         )
+    if options.split is not None and options.as_live:
+        raise UsageError("--split is for cameras; a file would begin again with every part")
+    printer = EventPrinter(console, folders_only=options.quiet)
     if options.split is not None:
+        code = _with_webhook(options, console, record_command, [printer])
+    else:
         if options.as_live:
-            raise UsageError("--split is for cameras; a file would begin again with every part")
-        printer = EventPrinter(console, folders_only=options.quiet)
-        return _with_webhook(options, console, record_command, [printer])
-    if options.as_live:
-        options.words = [*options.words, "decode.model=camera"]
-    if options.for_s is not None:
-        options.words = [*options.words, f"decode.for_s={options.for_s!r}"]
-    receivers = [] if options.quiet else [EventPrinter(console)]
-    return _with_webhook(options, console, run_command, receivers)
+            options.words = [*options.words, "decode.model=camera"]
+        if options.for_s is not None:
+            options.words = [*options.words, f"decode.for_s={options.for_s!r}"]
+        code = _with_webhook(options, console, run_command, [] if options.quiet else [printer])
+    return max(code, PART_MISSING) if printer.failed else code
 
 
 def _with_webhook(
@@ -192,6 +193,8 @@ class EventPrinter:
         self._console = console
         self._folders_only = folders_only
         self._out = sys.stdout
+        self.failed = False
+        """Whether lines could not be written, for another reason than a reader that is gone."""
 
     def __call__(self, event: str) -> None:
         """Print a line."""
@@ -200,8 +203,11 @@ class EventPrinter:
         if sys.stdout is not self._out and self._out.isatty():
             # Above the progress bars.
             self._console.out(event, highlight=False)
-        elif not print_line(event, self._out):
-            _report(
-                self._console,
-                "nothing reads standard output any more; events are still written to events.jsonl",
-            )
+            return
+        try:
+            if print_line(event, self._out):
+                return
+            why = "nothing reads standard output any more"
+        except OutputError as error:
+            why, self.failed = str(error), True
+        _report(self._console, f"{why}; events are still written to events.jsonl")

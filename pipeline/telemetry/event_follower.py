@@ -11,8 +11,9 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from itertools import chain, islice
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from pipeline.contract.event_feed import FEED
 
@@ -25,6 +26,8 @@ LAST_WAIT_S = 2.0
 """Longest wait for a blocked receiver if the run was aborted, s."""
 REMEMBERED = 1000
 """Number of latest events that are recognized if a restarted worker repeats them."""
+MOST_WAITING = 100_000
+"""Number of events of ended runs that are held for a blocked receiver; about 30 MB."""
 
 
 Receiver = Callable[[str], None]
@@ -34,7 +37,12 @@ Receiver = Callable[[str], None]
 class EventFollower:
     """Within this context, delivers each event of some runs once, soon after it was written."""
 
-    def __init__(self, folders: Mapping[str, Path], deliver: Receiver) -> None:
+    def __init__(
+        self,
+        folders: Mapping[str, Path],
+        deliver: Receiver,
+        wanted: Callable[[dict[str, Any]], bool] = lambda _: True,
+    ) -> None:
         """Prepare to follow.
 
         Args:
@@ -42,7 +50,11 @@ class EventFollower:
                 they hold already are those of another run, and are not delivered.
             deliver: Receives every event as one line of JSON: the line of `events.jsonl`, and
                 `source`, the name of the source. Called from a single thread, which it may block.
+            wanted: Chooses the events to deliver; asked at the latest when their run is left.
         """
+        self.lost = 0
+        """Number of events that were dropped because the receiver was blocked."""
+        self._wanted = wanted
         self._files: tuple[_EventFile, ...] = ()
         for name, folder in folders.items():
             self.follow(folder, source=name)
@@ -67,14 +79,23 @@ class EventFollower:
         This and `leave` are called from a single thread.
         """
         followed = (file for file in self._files if not file.left)
-        self._files = (*followed, _EventFile(folder, fields))
+        self._files = (*followed, _EventFile(folder, fields, self._wanted))
 
     def leave(self, folder: Path, last: str | None = None) -> None:
-        """Stop following a run that has ended, after its last events; then deliver `last`."""
+        """Stop following a run that has ended, after its last events; then deliver `last`.
+
+        They are read before this returns, so the folder may then be deleted.
+        """
         for file in self._files:
             if file.folder == folder:
+                file.read(ends=True)
                 file.last = last
                 file.ended = True
+        excess = sum(len(file.waiting) for file in self._files) - MOST_WAITING
+        oldest = chain.from_iterable(file.take() for file in self._files)
+        if dropped := sum(1 for _ in islice(oldest, max(excess, 0))):
+            self.lost += dropped
+            log.warning("%d old events were dropped, since standard output is not read", dropped)
 
     def _run(self) -> None:
         last = False
@@ -83,7 +104,8 @@ class EventFollower:
             for file in self._files:
                 # Asked before reading, so that no event before the end is missed.
                 ended = file.ended
-                for line in file.news():
+                file.read()
+                for line in file.take():
                     self._deliver(line)
                 if ended and not file.left:
                     file.left = True
@@ -94,11 +116,17 @@ class EventFollower:
 class _EventFile:
     """The feed of one run."""
 
-    def __init__(self, folder: Path, fields: Mapping[str, str]) -> None:
+    def __init__(
+        self, folder: Path, fields: Mapping[str, str], wanted: Callable[[dict[str, Any]], bool]
+    ) -> None:
         self.folder = folder
         self.ended = self.left = False
         self.last: str | None = None
-        self._fields = fields
+        self.waiting = deque[str]()
+        """Events that were read, but not delivered yet."""
+        self._fields, self._wanted = fields, wanted
+        self._reading = threading.Lock()
+        self._complete = False
         self._path = folder / FEED
         self._read_bytes = 0
         with suppress(OSError):
@@ -106,22 +134,31 @@ class _EventFile:
         self._latest = deque[int](maxlen=REMEMBERED)
         """Hashes of the last lines."""
 
-    def news(self) -> Iterator[str]:
-        """Yield the events that were added since the last call."""
-        for line in self._new_lines():
-            if hash(line) in self._latest:
-                continue
-            self._latest.append(hash(line))
-            try:
-                event = json.loads(line)
-            except ValueError:
-                # Its writer died; the next one repeats it.
-                continue
-            yield json.dumps({**self._fields, **event})
+    def read(self, *, ends: bool = False) -> None:
+        """Add the new events to `waiting`; with `ends`, for the last time."""
+        with self._reading:
+            for line in self._new_lines():
+                if hash(line) in self._latest:
+                    continue
+                self._latest.append(hash(line))
+                try:
+                    event = {**self._fields, **json.loads(line)}
+                except ValueError:
+                    # Its writer died; the next one repeats it.
+                    continue
+                if self._wanted(event):
+                    self.waiting.append(json.dumps(event))
+            self._complete |= ends
+
+    def take(self) -> Iterator[str]:
+        """Remove and yield the events that wait; several threads may do so."""
+        with suppress(IndexError):
+            while True:
+                yield self.waiting.popleft()
 
     def _new_lines(self) -> list[bytes]:
         try:
-            if self.left or self._path.stat().st_size == self._read_bytes:
+            if self._complete or self._path.stat().st_size == self._read_bytes:
                 return []
             with self._path.open("rb") as file:
                 file.seek(self._read_bytes)

@@ -335,26 +335,22 @@ def test_parts_that_fail_together_on_a_full_disk_cost_one_deletion(stage) -> Non
 
 def test_no_event_is_delivered_by_two_parts(stage) -> None:
     yard = stage()
-    got: list[str] = []
-    take = yard.recorder._without_repeats(got.append)
     (first,) = yard.after(0)
     first.started_ns = 0
     yard.after(0)
     second = yard.after(3600)[-1]
     second.started_ns = 3600 * 10**9
 
-    def event(part: Part, start_s: float) -> str:
-        start = utc_text(round(start_s * 1e9))
-        return json.dumps({"part": part.folder.name, "start_utc": start})
+    def delivered(part: Part, start_s: float) -> bool:
+        event = {"part": part.folder.name, "start_utc": utc_text(round(start_s * 1e9))}
+        return yard.recorder._is_no_repeat(event)
 
-    lines = [event(first, 3599.9), event(first, 3600.1), event(second, 3600.1), "runs/yard/1"]
-    for line in lines:
-        take(line)
-    assert got == [lines[0], *lines[2:]]
+    assert delivered(first, 3599.9)
+    assert not delivered(first, 3600.1)
+    assert delivered(second, 3600.1)
     # The clock was set back between them.
     first.folder, first.started_ns = first.folder.with_name("2999"), 3000 * 10**9
-    take(lines[2])
-    assert got[-1] == lines[2]
+    assert delivered(second, 3600.1)
 
 
 def test_a_finished_part_gives_way_with_all_its_threads() -> None:

@@ -2,6 +2,8 @@
 
 import os
 import pty
+import subprocess
+import sys
 import time
 import tty
 from concurrent.futures import ThreadPoolExecutor
@@ -15,8 +17,10 @@ from pipeline.cli.standard_streams import (
     OMITTED,
     PATIENCE_S,
     NonBlockingOutput,
+    print_line,
 )
 from pipeline.cli.watch import EventPrinter
+from tests.support.paths import ROOT
 
 
 def terminal() -> tuple[int, int]:
@@ -92,6 +96,52 @@ def test_the_end_of_the_reader_of_events_is_reported_once(monkeypatch: pytest.Mo
         printer("{}")
         printer("{}")
     assert errors.getvalue().count("nothing reads standard output") == 1
+    assert not printer.failed
+
+
+def test_a_full_disk_behind_standard_output_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    errors = StringIO()
+    with open("/dev/full", "w") as out:
+        monkeypatch.setattr("sys.stdout", out)
+        printer = EventPrinter(Console(file=errors))
+        printer("{}")
+        printer("{}")
+    assert errors.getvalue().count("cannot be written (No space left on device)") == 1
+    assert printer.failed
+
+
+def test_a_pipe_that_does_not_block_loses_nothing() -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    line = "x" * 500_000
+
+    def write() -> bool:
+        with open(writing, "w") as out:
+            return print_line(line, out)
+
+    with ThreadPoolExecutor(1) as pool, open(reading) as reader:
+        printed = pool.submit(write)
+        time.sleep(0.2)
+        assert reader.read() == f"{line}\n"
+    assert printed.result()
+
+
+STALLED = """
+import sys, threading, time
+from pipeline.cli.process_exit import exit_unless_finished
+from pipeline.cli.standard_streams import print_line
+
+threading.Thread(target=print_line, args=("x" * 500_000, sys.stdout), daemon=True).start()
+time.sleep(0.3)
+exit_unless_finished(130)
+"""
+
+
+def test_an_aborted_run_exits_although_its_output_is_not_read() -> None:
+    env = os.environ | {"PYTHONUNBUFFERED": ""}
+    words = [sys.executable, "-c", STALLED]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, cwd=ROOT, env=env) as process:
+        assert process.wait(30) == 130
 
 
 def test_an_event_above_progress_bars_stays_one_line(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,7 @@
 """Events are delivered once, as soon as they are in a run folder."""
 
 import json
+import shutil
 import threading
 import time
 import tracemalloc
@@ -92,3 +93,34 @@ def test_the_wait_for_a_stalled_reader_is_reported(
         write(tmp_path, "pan", "zoom")
     assert len(got) == 2
     assert "its last events wait until standard output is read" in caplog.text
+
+
+@pytest.mark.parametrize(("most", "labels", "lost"), [(100, "abcde", 0), (3, "acde", 1)])
+def test_events_outlast_their_folder_while_the_receiver_is_blocked(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    most: int,
+    labels: str,
+    lost: int,
+) -> None:
+    monkeypatch.setattr("pipeline.telemetry.event_follower.MOST_WAITING", most)
+    blocked, release, got = threading.Event(), threading.Event(), list[str]()
+
+    def take(line: str) -> None:
+        blocked.set()
+        release.wait(30)
+        got.append(json.loads(line)["label"])
+
+    first, second = tmp_path / "1", tmp_path / "2"
+    with EventFollower({"1": first}, take, lambda event: event["label"] != "x") as follower:
+        write(first, "a")
+        assert blocked.wait(30)
+        follower.follow(second)
+        for folder, more in ((first, "bxc"), (second, "de")):
+            write(folder, *more)
+            follower.leave(folder)
+            shutil.rmtree(folder)
+        release.set()
+    assert ("".join(got), follower.lost) == (labels, lost)
+    assert ("1 old events were dropped" in caplog.text) == bool(lost)
