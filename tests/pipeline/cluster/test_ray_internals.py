@@ -20,6 +20,7 @@ PATCHED = (
     "ray._private.services:_build_python_executable_command_memory_profileable",
     "ray._private.ray_constants:ENABLE_RAY_CLUSTER",
     "ray._private.worker:listen_error_messages",
+    "ray.job_config:JobConfig._serialize",
 )
 
 
