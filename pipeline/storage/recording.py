@@ -10,24 +10,27 @@
               .reel3d/newest            name of the newest part
 
 Only what is listed there is ever deleted: other folders, links, and files that were added to a part
-later are kept.
+later are kept, and do not count towards a limit.
 """
 
 from __future__ import annotations
 
 import datetime
 import json
+import math
 import os
 import shutil
+import stat
 import time
-from collections.abc import Collection, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import IO
 
 from pipeline.atomic import creating, write_text
 from pipeline.contract.recording import NEWEST
-from pipeline.errors import DiskFull, OutputError
+from pipeline.errors import OutputError
 from pipeline.sources import mask
 from pipeline.storage.locks import is_gone, lock
 from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
@@ -40,6 +43,9 @@ LATEST = "latest"
 MANIFEST = "manifest.json"
 LEAST_FREE_BYTES = 100_000_000
 """Free disk space below which parts are pruned, whatever the limit; more if parts need more."""
+SAME_WRITER_S = 120.0
+"""Time after the last known write of a run within which a file may still be its own, s. Copying a
+part or changing its owner also takes a while."""
 
 
 @dataclass(frozen=True)
@@ -87,14 +93,15 @@ class Recording:
         """Name of each part, in order, to the names of the files and folders in it when its process
         ended; None if that was not seen."""
         self._sizes: dict[str, int] = {}
-        if os.path.lexists(path):
-            self._load()
-        self._lock()
+        self._created = not os.path.lexists(path)
+        if not self._created:
+            self._parts = self._load()
+        self._held = self._lock()
         # On a full disk, an earlier recording must be able to delete its oldest part first.
         if not self._file.exists():
             self._save()
 
-    def _lock(self) -> None:
+    def _lock(self) -> IO[str]:
         with creating(self.path):
             self._file.parent.mkdir(parents=True, exist_ok=True)
             held = lock(self._file.parent / "lock")
@@ -102,29 +109,30 @@ class Recording:
             raise OutputError(
                 f"another reel3d records into {self.path}; choose another folder with --out"
             )
-        self._held = held
+        return held
 
-    def _load(self) -> None:
+    def _load(self) -> dict[str, list[str] | None]:
         if not self._file.is_file():
             if not self.path.is_dir() or any(self.path.iterdir()):
                 raise OutputError(
                     f"{self.path} exists and is not the folder of a camera run with --split; "
                     "choose another one with --out"
                 )
-            return
+            return {}
         try:
             tree = json.loads(self._file.read_text(encoding="utf-8"))
             # Earlier versions masked fewer secrets.
-            camera, self._parts = mask(tree["camera"]), dict(tree["parts"])
+            camera, parts = mask(tree["camera"]), dict(tree["parts"])
         except (OSError, ValueError, TypeError, KeyError) as error:
             raise OutputError(f"{self._file} is damaged ({error}); choose another --out") from None
-        if any(Path(name).name != name or name.startswith(".") for name in self._parts):
+        if any(Path(name).name != name or name.startswith(".") for name in parts):
             raise OutputError(f"{self._file} names folders outside {self.path}")
         if camera != self._camera:
             raise OutputError(
                 f"{self.path} holds the parts of {camera}, not of {self._camera}; choose another "
                 "folder with --out"
             )
+        return parts
 
     def _save(self) -> None:
         if is_gone(self._held):
@@ -134,8 +142,8 @@ class Recording:
         write_text(self._file, json.dumps(tree, indent=1))
 
     def _save_if_possible(self) -> None:
-        """Save, except on a full disk: it must not prevent that parts are deleted."""
-        with suppress(DiskFull):
+        """Save; a full disk must not prevent that parts are deleted. `new_part` reports errors."""
+        with suppress(OutputError):
             self._save()
 
     @staticmethod
@@ -148,12 +156,15 @@ class Recording:
             return False
 
     def close(self) -> None:
-        """Release the folder for other processes, and remove it if it holds no part."""
+        """Release the folder for other processes; without a part, leave it as it was found."""
         is_own = not self._held.closed and not is_gone(self._held)
-        if is_own and not any((self.path / name).is_dir() for name in self._parts):
-            if (link := self.path / LATEST).is_symlink() and not link.exists():
-                link.unlink()
-            remove(self.path / STATE)
+        with suppress(OSError):
+            if is_own and not any((self.path / name).is_dir() for name in self._parts):
+                if (link := self.path / LATEST).is_symlink() and not link.exists():
+                    link.unlink()
+                shutil.rmtree(self.path / STATE)
+                if self._created:
+                    self.path.rmdir()
         self._held.close()
 
     def new_part(self) -> Path:
@@ -162,9 +173,15 @@ class Recording:
         Raises:
             OutputError: The recording was deleted, and another process has taken its place.
         """
-        if is_gone(before := self._held):
-            self._lock()
-            before.close()
+        if is_gone(self._held):
+            with ExitStack() as unless_used:
+                held = unless_used.enter_context(self._lock())
+                # A drive that is mounted again has its earlier parts.
+                if self._file.is_file():
+                    self._parts = self._load() | self._parts
+                unless_used.pop_all()
+            self._held.close()
+            self._held = held
         # An attempt that found no camera leaves no folder.
         self._parts = {n: made for n, made in self._parts.items() if (self.path / n).is_dir()}
         now = datetime.datetime.now(datetime.UTC)
@@ -188,7 +205,7 @@ class Recording:
 
         It cannot on file systems without links, and if the user has something else of that name.
         """
-        with suppress(DiskFull):
+        with suppress(OutputError):
             write_text(self.path / NEWEST, part.name)
         link, temporary = self.path / LATEST, self.path / STATE / LATEST
         if os.path.lexists(link) and not link.is_symlink():
@@ -225,8 +242,10 @@ class Recording:
     def size(self, live: Collection[str] = ()) -> int:
         """Return the disk space that all parts take, bytes."""
         for name in self._parts:
-            if name in live or name not in self._sizes:
+            if name in live or self._parts[name] is None:
                 self._sizes[name] = disk_bytes(self.path / name)
+            elif name not in self._sizes:
+                self._sizes[name] = disk_bytes(*self._made(name))
         return sum(self._sizes[name] for name in self._parts)
 
     def _lacks_space(self, live: Collection[str]) -> bool:
@@ -253,7 +272,8 @@ class Recording:
     def _is_finished(self, name: str, live: Collection[str]) -> bool:
         """Return whether nothing writes a part any more; forget it if it was moved or deleted."""
         path = self.path / name
-        if name in live or RunFolder(path).busy:
+        # While the whole folder is away, nothing is known about its parts.
+        if name in live or is_gone(self._held) or RunFolder(path).busy:
             return False
         if path.is_symlink() or not path.is_dir():
             del self._parts[name]
@@ -262,22 +282,33 @@ class Recording:
         if self._parts[name] is None:
             # Its supervisor was killed. A manifest tells its files from those added since.
             complete = RunFolder(path).manifest() is not None
-            self._parts[name] = [MANIFEST, STATE] if complete else _entries(path)
+            is_added = _added_to(path)
+            own = (entry for entry in _entries(path) if _without(path / entry, is_added))
+            self._parts[name] = [MANIFEST, STATE] if complete else list(own)
             self._sizes.pop(name, None)
             self._save_if_possible()
         return True
 
-    def _delete(self, name: str) -> Pruned:
-        path, size = self.path / name, self._sizes.get(name) or disk_bytes(self.path / name)
-        made = set(self._parts[name] or ())
+    def _made(self, name: str) -> list[Path]:
+        """Return the files and folders that runs have made in a part, in order of deletion."""
+        path, known = self.path / name, self._parts[name]
         # A later `--resume` may have added some.
-        manifest = RunFolder(path).manifest() or {}
-        made |= {Path(artifact["path"]).parts[0] for artifact in manifest.get("artifacts", ())}
+        artifacts = (RunFolder(path).manifest() or {}).get("artifacts", ())
+        names = {*(known or ()), *(Path(artifact["path"]).parts[0] for artifact in artifacts)}
+        is_added, made = _added_to(path), list[Path]()
+        # Without its manifest the part is incomplete, in case the deletion is interrupted.
+        for entry in sorted(names, key=lambda entry: (entry != MANIFEST, entry == STATE, entry)):
+            whole = entry == STATE or not (path / entry).is_dir() or (path / entry).is_symlink()
+            made += [path / entry] if whole else _without(path / entry, is_added)
+        return made
+
+    def _delete(self, name: str) -> Pruned:
+        path, made = self.path / name, self._made(name)
+        size = disk_bytes(*made)
         why = ""
-        # Without its manifest the part is incomplete, in case this is interrupted.
-        for entry in sorted(made, key=lambda entry: (entry != MANIFEST, entry == STATE, entry)):
+        for entry in made:
             try:
-                remove(path / entry)
+                remove(entry)
             except OSError as error:
                 why = error.strerror or type(error).__name__
         left = len(_entries(path)) if path.is_dir() and not why else 0
@@ -287,19 +318,44 @@ class Recording:
         return Pruned(path, size, left, error=why)
 
 
-def disk_bytes(path: Path) -> int:
-    """Return the disk space that a folder takes, without following links."""
+def disk_bytes(*paths: Path) -> int:
+    """Return the disk space that files and folders take, without following links."""
     # Earlier places are hard links.
-    blocks: dict[int, int] = {}
-    for folder, _, files in os.walk(path):
-        for name in files:
-            try:
-                status = os.lstat(os.path.join(folder, name))
-            except OSError:
-                # Replaced or deleted in the meantime.
-                continue
-            blocks[status.st_ino] = status.st_blocks
+    blocks = {status.st_ino: status.st_blocks for path in paths for status in _files(path)}
     return 512 * sum(blocks.values())
+
+
+def _files(path: Path) -> Iterator[os.stat_result]:
+    """Yield the status of a file or link, or of all those in a folder."""
+    # It may be replaced or deleted in the meantime.
+    with suppress(OSError):
+        status = path.lstat()
+        if not stat.S_ISDIR(status.st_mode):
+            yield status
+            return
+        for entry in path.iterdir():
+            yield from _files(entry)
+
+
+def _added_to(part: Path) -> Callable[[Path], bool]:
+    """Return a test whether a path holds a file that came into a part after its run."""
+    # The manifest is written last. Without one, the working files tell when the run ended.
+    manifest = list(_files(part / MANIFEST))
+    written_ns = manifest[0].st_mtime_ns if manifest else math.inf
+    # A file that is moved keeps the time of its content, but not that of its status.
+    ends_s = (status.st_ctime for status in manifest or _files(part / STATE))
+    changed_s = max(ends_s, default=math.inf) + SAME_WRITER_S
+    return lambda path: any(
+        status.st_mtime_ns > written_ns or status.st_ctime > changed_s for status in _files(path)
+    )
+
+
+def _without(path: Path, is_added: Callable[[Path], bool]) -> list[Path]:
+    """Return the largest pieces of a file or folder to which nothing was added."""
+    if not is_added(path):
+        return [path]
+    entries = path.iterdir() if path.is_dir() and not path.is_symlink() else ()
+    return [piece for entry in entries for piece in _without(entry, is_added)]
 
 
 def _entries(folder: Path) -> list[str]:

@@ -91,6 +91,58 @@ def test_what_no_run_made_is_kept(yard: Recording, tmp_path: Path) -> None:
     assert (tmp_path / "moved" / "images" / "0.jpg").is_file()
 
 
+def test_added_files_stay_in_any_folder_and_do_not_count(yard: Recording) -> None:
+    first, second = make(yard), make(yard)
+    for part in (first, second):
+        yard.end_part(part)
+    time.sleep(0.05)
+    for name in ("edit.mp4", "images/mine.png"):
+        (first / name).write_bytes(bytes(2_000_000))
+    assert list(yard.prune(SMALL, ())) == []
+    (pruned,) = yard.prune(Limit("0.5MB", bytes=500_000), ())
+    assert 400_000 <= pruned.bytes < 430_000
+    left = sorted(str(path.relative_to(first)) for path in first.rglob("*"))
+    assert left == ["edit.mp4", "images", "images/mine.png"]
+
+
+def test_what_was_added_after_a_power_failure_stays(
+    yard: Recording, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "SAME_WRITER_S", 0.02)
+    part = make(yard)
+    (part / "manifest.json").unlink()
+    (part / ".reel3d" / "feed.jsonl").touch()
+    time.sleep(0.1)
+    (part / "rescued").mkdir()
+    (part / "rescued" / "old.txt").touch()
+    os.utime(part / "rescued" / "old.txt", (0, 0))
+    assert [one.left for one in yard.prune(Limit("0MB", bytes=0), ())] == [1]
+    assert [path.name for path in part.rglob("*")] == ["rescued", "old.txt"]
+
+
+@pytest.mark.parametrize("meanwhile", [0, 1])
+def test_parts_still_count_after_their_drive_was_away(
+    yard: Recording, tmp_path: Path, meanwhile: int
+) -> None:
+    parts = [make(yard) for _ in range(3)]
+    yard.path.rename(tmp_path / "away")
+    assert list(yard.prune(SMALL, ())) == []
+    for _ in range(meanwhile):
+        make(yard)
+        yard.path.rename(tmp_path / "hidden")
+    (tmp_path / "away").rename(yard.path)
+    make(yard)
+    assert [one.path for one in yard.prune(SMALL, ())] == parts[:2]
+
+
+def test_a_folder_that_the_user_has_made_is_not_removed(tmp_path: Path) -> None:
+    (tmp_path / "disk").mkdir()
+    (tmp_path / "link").symlink_to("disk")
+    for name in ("link", "disk"):
+        Recording(tmp_path / name, CAMERA).close()
+        assert list((tmp_path / name).iterdir()) == []
+
+
 def test_parts_are_kept_for_some_time(yard: Recording) -> None:
     old = [make(yard) for _ in range(3)]
     tree = json.loads((yard.path / ".reel3d" / "recording.json").read_text())
