@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 import yaml
 from pydantic import Field, ValidationError
@@ -36,6 +36,7 @@ from pipeline.machine import cpu_count
 from pipeline.sources import IMAGE_SUFFIXES, is_camera
 
 __all__ = [
+    "ConfigFile",
     "RunConfig",
     "RunOptions",
     "alone",
@@ -53,6 +54,30 @@ OFF = ("none", False)
 
 Tree = dict[str, Any]
 AnyOptions = TypeVar("AnyOptions", bound=Options)
+
+
+class ConfigFile(NamedTuple):
+    """A YAML file as it was read, for runs that begin when it may be gone."""
+
+    path: str
+    text: str
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """Read a file.
+
+        Raises:
+            UsageError: It is missing, too large, or not text.
+        """
+        try:
+            if path.stat().st_size > LARGEST_FILE_BYTES:
+                raise UsageError(f"{path} is larger than 1 MiB: not a reel3d configuration")
+            text = path.read_text(encoding="utf-8")
+        except FileNotFoundError:
+            raise UsageError(f"there is no configuration file {path}") from None
+        except (OSError, UnicodeDecodeError) as error:
+            raise UsageError(f"{path} cannot be read as a configuration: {error}") from None
+        return cls(str(path), text)
 
 
 class RunOptions(Options):
@@ -130,7 +155,7 @@ def is_override(word: str) -> bool:
 def load(
     *,
     preset: str = "default",
-    file: Path | None = None,
+    file: Path | ConfigFile | None = None,
     overrides: Iterable[str] = (),
     options: Mapping[str, Any] | None = None,
     uri: str,
@@ -148,7 +173,8 @@ def load(
         UsageError: A preset, step, model, option or value is invalid.
     """
     if file is not None:
-        tree, name = _read(file), file.name
+        file = file if isinstance(file, ConfigFile) else ConfigFile.read(file)
+        tree, name = _parse(file), Path(file.path).name
     else:
         known = presets()
         if preset not in known:
@@ -157,7 +183,7 @@ def load(
                 + did_you_mean(preset, known)
                 + "; --config takes a file"
             )
-        tree, name = _read(known[preset]), preset
+        tree, name = _parse(ConfigFile.read(known[preset])), preset
     for word in _models_first(overrides):
         _override(tree, word)
     for step, section in (options or {}).items():
@@ -237,16 +263,9 @@ def _yaml(text: str, where: str) -> Any:
         raise UsageError(f"{where} is not valid YAML: {why}") from None
 
 
-def _read(path: Path) -> Tree:
-    try:
-        if path.stat().st_size > LARGEST_FILE_BYTES:
-            raise UsageError(f"{path} is larger than 1 MiB: not a reel3d configuration")
-        text = path.read_text(encoding="utf-8")
-    except FileNotFoundError:
-        raise UsageError(f"there is no configuration file {path}") from None
-    except (OSError, UnicodeDecodeError) as error:
-        raise UsageError(f"{path} cannot be read as a configuration: {error}") from None
-    tree = _yaml(text, str(path))
+def _parse(file: ConfigFile) -> Tree:
+    path, text = file
+    tree = _yaml(text, path)
     if not isinstance(tree, dict) or not all(isinstance(key, str) for key in tree):
         raise UsageError(f"{path} must map steps to options, such as 'depth: {{model: multiview}}'")
     base = tree.pop("extends", None)
@@ -256,7 +275,7 @@ def _read(path: Path) -> Tree:
         raise UsageError(
             f"{path}: extends must name a preset, got '{base}'; there are {', '.join(presets())}"
         )
-    return _merge(_read(presets()[base]), tree)
+    return _merge(_parse(ConfigFile.read(presets()[base])), tree)
 
 
 def _merge(base: Tree, top: Tree) -> Tree:

@@ -14,7 +14,7 @@ from rich.console import Console
 
 from pipeline.api.display import Display, ListenerDisplay, TerminalDisplay
 from pipeline.api.finished_run import Run
-from pipeline.config import RunConfig, load
+from pipeline.config import ConfigFile, RunConfig, load
 from pipeline.contract import Source
 from pipeline.errors import Reel3dError, SourceError, UsageError
 from pipeline.lifecycle import RunResult
@@ -49,7 +49,7 @@ class Launch:
         sources: Iterable[str],
         *,
         preset: str = "default",
-        config: Path | None = None,
+        config: Path | ConfigFile | None = None,
         overrides: Sequence[str] = (),
         options: Mapping[str, Any] | None = None,
         out: Path | None = None,

@@ -28,6 +28,7 @@ from typing import IO, Any
 
 from pipeline.cli.process_exit import exit_unless_finished
 from pipeline.cli.standard_streams import guard_stderr
+from pipeline.config import ConfigFile
 from pipeline.contract.wall_clock import started_at
 from pipeline.errors import DiskFull, Reel3dError
 from pipeline.signals import start_child
@@ -65,6 +66,8 @@ class PartProcess:
         self.disk_full = False
         self.problems = deque[tuple[str, bool]]()
         """What its stages have reported, one line each, and whether a result is missing for it."""
+        self.first_frame_at = math.nan
+        """`started_ns` by `time.monotonic`, s, once that is known."""
         self._started_ns: int | None = None
         self._process = start_child(
             "pipeline.cli.part_process",
@@ -82,8 +85,9 @@ class PartProcess:
     @property
     def started_ns(self) -> int | None:
         """When its first frame came, ns since 1970; None before."""
-        if self._started_ns is None:
-            self._started_ns = started_at(self.folder)
+        if self._started_ns is None and (started_ns := started_at(self.folder)) is not None:
+            self.first_frame_at = time.monotonic() - (time.time_ns() - started_ns) / 1e9
+            self._started_ns = started_ns
         return self._started_ns
 
     def begin(self) -> None:
@@ -215,7 +219,7 @@ def main() -> int:
         config = given.pop("config")
         launch = Launch(
             [given.pop("source")],
-            config=None if config is None else Path(config),
+            config=None if config is None else ConfigFile(*config),
             out=Path(given.pop("out")),
             **given,
         )

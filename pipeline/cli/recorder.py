@@ -25,13 +25,15 @@ from rich.filesize import decimal
 from rich.markup import escape
 
 from pipeline.api import RUNS, Launch
+from pipeline.atomic import disk_errors
 from pipeline.cli.graceful_end import GracefulEnd
 from pipeline.cli.live_view import live_views
 from pipeline.cli.part_process import PartProcess
-from pipeline.config import is_override
+from pipeline.config import ConfigFile, is_override
 from pipeline.contract.wall_clock import utc_text
 from pipeline.errors import (
     DiskFull,
+    OutputError,
     PartNotMade,
     Reel3dError,
     SourceError,
@@ -163,7 +165,11 @@ class Recorder:
         # Parts grow most while they are finished, so the last step reviews them too.
         if now - self._reviewed_at >= REVIEW_S or (self.ending.is_set() and not self._running):
             self._reviewed_at = now
-            self._review()
+            try:
+                self._review()
+            except OSError as error:
+                why = error.strerror or type(error).__name__
+                self._warn_once(f"the parts cannot be examined ({why}); it is tried again")
         if self.ending.is_set():
             for part in self._running:
                 part.end_camera()
@@ -199,15 +205,23 @@ class Recorder:
         return due
 
     def _start(self) -> None:
-        try:
-            folder = self._recording.new_part()
-        except DiskFull as error:
-            self._make_room(error)
-            return
         arguments = self._arguments
         if self._first_at is not None:
             # Only its failure shows that it cannot connect beside the current part.
             arguments = {**arguments, "overrides": [*arguments["overrides"], "decode.wait_s=0"]}
+        try:
+            with disk_errors(self._recording.path):
+                folder = self._recording.new_part()
+        except DiskFull as error:
+            self._make_room(error)
+            return
+        except OutputError as error:
+            if not self._running:
+                raise
+            # Raising it would end the parts that are still written.
+            self._back_off()
+            self._warn_once(f"the next part cannot begin ({error}); it is tried again")
+            return
         self._next = PartProcess(folder, arguments)
         self._next_at = time.monotonic()
         self._running.append(self._next)
@@ -286,7 +300,7 @@ class Recorder:
         elif code == UsageError.exit_code:
             if self._current is None:
                 raise UsageError(why)
-            # Such as a configuration file that was removed.
+            # Such as a file of weights that was removed.
             self._back_off()
             self._warn_once(f"the next part cannot begin ({why}), so this one goes on")
         elif self._current is not None:
@@ -354,8 +368,15 @@ class Recorder:
         """Return False for an event that a later part has too: it begins after its first frame."""
         # Not by their names, since the clock may have been set back.
         since = dropwhile(lambda part: part.folder.name != event["part"], list(self._latest))
-        starts = [part.started_ns for part in list(since)[1:] if part.started_ns is not None]
-        return not starts or event.get("start_utc", "") < utc_text(min(starts))
+        own = next(since, None)
+        # Each test alone fails after a step of the clock: a part follows it forward, but not back.
+        return own is None or not any(
+            later.started_ns is not None
+            and event.get("start_utc", "") >= utc_text(later.started_ns)
+            and own.started_ns is not None
+            and event["start_s"] >= later.first_frame_at - own.first_frame_at
+            for later in since
+        )
 
 
 def record_command(
@@ -371,14 +392,16 @@ def record_command(
     # Each part starts its own decoder.
     end_unused()
     # Invalid options are reported before the first part is started.
-    launch = Launch(uris, preset=options.preset, config=options.config, overrides=overrides)
+    file = options.config and ConfigFile.read(options.config)
+    launch = Launch(uris, preset=options.preset, config=file, overrides=overrides)
     (source,), (config,) = launch.sources, launch.configs
     # It is the length of the whole recording, also if it comes from the file of an earlier run.
     for_s = options.for_s or config.as_tree()["decode"].get("for_s")
     arguments = {
         **{"source": uris[0], "preset": options.preset},
         "overrides": [*overrides, "decode.for_s=null"] if for_s else overrides,
-        "config": None if options.config is None else str(options.config),
+        # With its text: it may be the file of an earlier part, which --keep deletes.
+        "config": file,
     }
     path = options.out or _folder_of(source.name, source.shown)
 

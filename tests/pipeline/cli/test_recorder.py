@@ -45,6 +45,7 @@ class Part:
         self.failure, self.disk_full = "", False
         self.problems = deque[tuple[str, bool]]()
         self.started_ns: int | None = None
+        self.first_frame_at = 0.0
         self.code: int | None = None
         self.clip_at = math.inf
         (folder / ".reel3d").mkdir(parents=True)
@@ -333,24 +334,47 @@ def test_parts_that_fail_together_on_a_full_disk_cost_one_deletion(stage) -> Non
     assert yard.after(61)[2].begun
 
 
-def test_no_event_is_delivered_by_two_parts(stage) -> None:
+@pytest.mark.parametrize("step_s", [0, -600, 600])
+def test_each_event_is_delivered_by_one_part(stage, step_s: int) -> None:
     yard = stage()
     (first,) = yard.after(0)
-    first.started_ns = 0
+    first.started_ns, first.first_frame_at = 0, 50.0
     yard.after(0)
     second = yard.after(3600)[-1]
-    second.started_ns = 3600 * 10**9
+    second.started_ns, second.first_frame_at = (3600 + step_s) * 10**9, 3650.0
 
     def delivered(part: Part, start_s: float) -> bool:
-        event = {"part": part.folder.name, "start_utc": utc_text(round(start_s * 1e9))}
+        start = utc_text((part.started_ns or 0) + round(start_s * 1e9))
+        event = {"part": part.folder.name, "start_s": start_s, "start_utc": start}
         return yard.recorder._is_no_repeat(event)
 
-    assert delivered(first, 3599.9)
-    assert not delivered(first, 3600.1)
-    assert delivered(second, 3600.1)
-    # The clock was set back between them.
-    first.folder, first.started_ns = first.folder.with_name("2999"), 3000 * 10**9
-    assert delivered(second, 3600.1)
+    # A clock that is set forward leaves a gap in the time of a part.
+    end_s = 3600 + max(step_s, 0)
+    assert delivered(first, end_s - 0.1)
+    assert not delivered(first, end_s + 0.1)
+    first.folder = first.folder.with_name("2999")
+    assert delivered(second, 0.1)
+    assert delivered(second, 5000)
+
+
+@pytest.mark.parametrize("method", ["new_part", "prune"])
+def test_a_passing_fault_of_the_disk_does_not_end_the_recording(
+    stage, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    yard = stage(keep=Limit("50GB", bytes=50 * 10**9))
+    (first,) = yard.after(0)
+    first.started_ns = 1
+    yard.after(0)
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(yard.recording, method, fail)
+        yard.after(3600)
+        yard.after(60)
+    assert sum("Input/output error" in text for text in yard.said) == 1
+    assert yard.after(60)[1].begun
 
 
 def test_a_finished_part_gives_way_with_all_its_threads() -> None:

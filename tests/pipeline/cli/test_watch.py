@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -22,7 +22,7 @@ import pytest
 import pipeline
 from pipeline.cli.main import main
 from pipeline.errors import PartNotMade, UsageError
-from pipeline.storage import RunFolder
+from pipeline.storage import Limit, Recording, RunFolder
 from tests.conftest import ROOT
 from tests.support.paths import MISBEHAVING
 from tests.support.rtsp_server import Loopback
@@ -329,6 +329,32 @@ def test_a_run_in_parts_prints_the_problems_of_its_stages(film: Path, tmp_path: 
     part = (tmp_path / "yard" / "latest").resolve().name
     (lost,) = (line for line in stderr.splitlines() if "closed the connection" in line)
     assert lost.startswith(f"{part}: decode/camera: ")
+
+
+@pytest.mark.slow
+def test_parts_outlast_their_configuration_file_and_are_deleted_whole(
+    film: Path, tmp_path: Path
+) -> None:
+    (config := tmp_path / "mine.yaml").write_text("extends: understand\nreport: {model: none}\n")
+    words = ("--split", "10s", "--out", "yard", "--config", "mine.yaml")
+    with (
+        Loopback(film, loop=True) as server,
+        command(tmp_path, "watch", server.url(), *words) as process,
+    ):
+        assert process.stdout is not None
+        first = json.loads(process.stdout.readline())["part"]
+        config.unlink()
+        assert process.stderr is not None
+        said = (line for line in process.stderr if first not in line)
+        assert next(line for line in said if "recording" in line or "cannot" in line).startswith(
+            "recording"
+        )
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=150)
+    assert process.returncode == 0
+    camera = json.loads((tmp_path / "yard/.reel3d/recording.json").read_text())["camera"]
+    with closing(Recording(tmp_path / "yard", camera)) as yard:
+        assert {one.left for one in yard.prune(Limit("0MB", bytes=0), ())} == {0}
 
 
 @pytest.mark.slow
