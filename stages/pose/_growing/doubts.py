@@ -45,6 +45,8 @@ UNSUSPECTED_SHARE = 0.5
 LENS_FIRST, LENS_AGAIN, LENS_IMAGES = 12, 24, 36
 """Number of images from which the lens is examined, of new ones after which that is repeated (or
 when they have doubled), and of the newest ones that are examined."""
+LENS_AT_REST = 3
+"""Number of new images after which it is repeated when the camera rests."""
 SLOW_ZOOM = (
     "the camera zooms too slowly to be followed while it moves, so lengths can be some percent "
     "off; keep its zoom fixed"
@@ -160,7 +162,9 @@ class LensDoubts:
             self._prior = ""
         if not np.isin(self._zoomed, index).any():
             self._zoom = ""
-        if len(index) >= max(LENS_FIRST, old + min(old, LENS_AGAIN)):
+        # A camera may rest for hours.
+        new = LENS_AT_REST if shown.resting else min(old, LENS_AGAIN)
+        if len(index) >= max(LENS_FIRST, old + new):
             self._examined = index[-LENS_IMAGES:]
             newest = arrays.newest(LENS_IMAGES)
             text = "" if tested else prior_warning(model, newest)

@@ -68,6 +68,25 @@ def test_a_slow_zoom_is_reported_with_every_state_once_it_is_found() -> None:
 
 
 @pytest.mark.slow
+def test_a_change_of_focus_is_reported_at_the_latest_when_the_camera_rests() -> None:
+    moves = (
+        Segment("truck-left", 2.5, 0.7),
+        Segment("pan-left", 1.5),
+        Segment("truck-right", 3.5, 0.7),
+    )
+    truth = film(moves, 20, width=640, height=360, fps=3)
+    focal_px = truth.path.focal_px * np.where(np.arange(len(truth)) < 14, 1, 1.02)
+    shown = keyframes_of(replace(truth, path=replace(truth.path, focal_px=focal_px)), 1)
+    events: list[Event] = []
+    stage = odometry.Model(odometry.Config(growth=1))
+    stage.open(Context(report=events.append, threads=1))
+    for count in range(1, len(shown.index) + 1):
+        stage.process(until(shown, count))
+    stage.process(replace(shown, growing=True, resting=True))
+    assert any(isinstance(one, Warn) and "zooms too slowly" in one.text for one in events)
+
+
+@pytest.mark.slow
 def test_a_slow_zoom_in_a_stretch_that_is_full_is_reported_for_good() -> None:
     _, events = pose(replace(slowly_zoomed(), growing=True, full=True), odometry)
     (warning,) = [one for one in events if isinstance(one, Warn) and "reliable" in one.text]
