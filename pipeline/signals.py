@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pipeline.interpreter import PYTHON, search_path
@@ -20,15 +20,19 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def start_child(
-    module: str, *arguments: str, env: Mapping[str, str] = os.environ, **options: Any
+    module: str,
+    *arguments: str,
+    env: Mapping[str, str] = os.environ,
+    blocked: Iterable[int] = STOP_SIGNALS,
+    **options: Any,
 ) -> subprocess.Popen[Any]:
-    """Run a module with the search path of this process, and with `STOP_SIGNALS` blocked.
+    """Run a module with the search path of this process, and with some signals blocked.
 
     Unlike ignoring them, this holds if a library installs a handler, as pycolmap does for SIGTERM.
     `options` are those of `subprocess.Popen`.
     """
     env = {**env, **search_path()}
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, blocked)
     try:
         return subprocess.Popen([*PYTHON, "-m", module, *arguments], env=env, **options)
     finally:

@@ -33,7 +33,8 @@ examples:
 Prints the URL of a page for uploading videos. The URL contains a token that grants full access to
 the server. Other clients send the token as `Authorization: Bearer TOKEN`; /openapi.json describes
 the API. A new token is generated on every start unless REEL3D_TOKEN is set. Ctrl-C stops the
-server; interrupted jobs resume on the next start. An uploaded file is deleted when its job is over.
+server; interrupted jobs resume on the next start. That of a camera begins another run: to finish
+the present one, cancel it first. An uploaded file is deleted when its job is over.
 
 With --runner cluster, Ray Serve replaces replicas that fail, and the runs use the whole cluster.
 All machines must be able to access FOLDER.

@@ -43,6 +43,7 @@ from pipeline.search import Filters, Question, load_index, search
 from pipeline.server.files import file_response
 from pipeline.server.job_runner import JobRunner
 from pipeline.server.jobs import Job, Jobs
+from pipeline.sources import mask
 from pipeline.storage import RunFolder, clean_name
 from pipeline.version import version
 
@@ -357,7 +358,9 @@ def create_app(settings: Settings) -> FastAPI:
     def submit(wanted: Submission) -> Job:
         """Process a video at an address."""
         try:
-            parts = urlsplit(wanted.source)
+            urlsplit(wanted.source)
+            # The path may hold a login too.
+            parts = urlsplit(mask(wanted.source))
             host = parts.hostname
         except ValueError:
             raise HTTPException(400, "source is not a valid address") from None

@@ -24,6 +24,9 @@ from pipeline.worker import keep_stopping_sources
 
 __all__ = ["main"]
 
+WAIT_S = 10**9
+"""Time for which a camera that has worked is waited for, s: as for any outage, without an end."""
+
 
 class _Printed:
     """A `ProgressListener` that prints."""
@@ -77,9 +80,13 @@ def main(wanted: dict[str, Any]) -> int:
     out = Path(wanted["out"])
 
     def job(*, resume: bool) -> int:
+        # After a power failure, the camera may return later than the server. A run that is
+        # resumed must keep its options.
+        waits = wanted["camera_worked"] and not resume
         launch = Launch(
             [wanted["source"]],
             preset=wanted["preset"],
+            overrides=[f"decode.wait_s={WAIT_S}"] if waits else [],
             options=wanted["options"],
             out=out,
             resume=resume,

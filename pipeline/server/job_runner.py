@@ -13,9 +13,9 @@ from contextlib import suppress
 from typing import IO, Any
 
 from pipeline.errors import Reel3dError, WorkerDied
-from pipeline.interpreter import PYTHON, search_path
 from pipeline.native_threads import LIVE_SETTINGS
 from pipeline.server.jobs import Job, Jobs, State
+from pipeline.signals import start_child
 from pipeline.sources import is_camera
 
 __all__ = ["JobRunner"]
@@ -29,6 +29,8 @@ SAVE_EVERY_S = 0.5
 """Shortest interval at which the position of a job is written."""
 MOST_LOST_SERVERS = 3
 """Number of server crashes after which a job fails, for example if it runs out of memory."""
+WELL_S = 600.0
+"""Time of a camera after which earlier crashes no longer count; its job may run for years."""
 STATES: dict[int, State] = {0: "done", 4: "incomplete"}
 
 log = logging.getLogger(__name__)
@@ -126,6 +128,12 @@ class JobRunner:
             if self._jobs.is_cancelled(job.id):
                 job.state = "cancelled"
             elif self._closing.is_set():
+                if self._lacks_end(job):
+                    log.warning(
+                        "the run of camera %s is not finished: its events are kept, and another "
+                        "run begins with the next start; to finish a run, cancel its job first",
+                        job.name,
+                    )
                 job.state = "waiting"
                 self._jobs.save(job)
                 return
@@ -133,29 +141,37 @@ class JobRunner:
                 job.state = STATES.get(code, "failed")
                 if job.state == "failed" and not job.error:
                     job.error = f"its process ended with code {code}"
-        lacks_end = not (self._jobs.folder / job.name / "manifest.json").is_file()
-        if job.state == "cancelled" and is_camera(job.source) and job.reached_s and lacks_end:
+        if job.state == "cancelled" and self._lacks_end(job):
             job.error = job.error or "its run was interrupted before it was finished"
         self._jobs.end(job)
 
+    def _lacks_end(self, job: Job) -> bool:
+        """Return whether a job has recorded a camera, and its run is not finished."""
+        finished = (self._jobs.folder / job.name / "manifest.json").is_file()
+        return is_camera(job.source) and job.reached_s > 0 and not finished
+
     def _process(self, job: Job, held: IO[bytes]) -> int:
         """Run a job and write what it reports; return the exit code."""
+        live = is_camera(job.source)
         wanted = {
             "source": job.source,
             "out": str(self._jobs.folder / job.name),
             "preset": job.preset,
             "options": job.options,
             "address": self._address,
+            "camera_worked": live and job.reached_s > 0,
         }
-        live = is_camera(job.source)
-        process = subprocess.Popen(
-            [*PYTHON, "-m", "pipeline.server.job_process"],
+        process = start_child(
+            "pipeline.server.job_process",
+            # Signals for the server must not fail its jobs. It interrupts them with SIGINT.
+            blocked=(signal.SIGTERM, signal.SIGHUP),
+            process_group=0,
             # The process ends itself when this pipe is closed, as it is when the server dies.
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,
-            env={**(LIVE_SETTINGS if live else {}), **os.environ, **search_path()},
+            env={**(LIVE_SETTINGS if live else {}), **os.environ},
             # While it lives, no other server runs the job.
             pass_fds=[held.fileno()],
         )
@@ -182,6 +198,8 @@ class JobRunner:
         match event:
             case {"event": "position", "reached_s": reached_s, "total_s": total_s}:
                 job.reached_s, job.total_s = reached_s, total_s
+                if reached_s > WELL_S and is_camera(job.source):
+                    job.lost_servers = 0
             case {"event": "stage", "stage": stage, "state": "running"}:
                 job.stage = stage
             case {"event": "error", "text": text}:

@@ -116,3 +116,17 @@ def test_a_video_that_kills_servers_is_given_up(tmp_path: Path) -> None:
         assert ended(jobs, job.id).error == "3 servers died while they ran it"
     finally:
         runner.close()
+
+
+@pytest.mark.parametrize(
+    ("source", "reached_s", "left"),
+    [("rtsp://gate/live", 601, 0), ("rtsp://gate/live", 5, 2), ("https://host/a.mp4", 601, 2)],
+)
+def test_crashes_are_forgotten_once_a_camera_has_run_for_long(
+    tmp_path: Path, source: str, reached_s: float, left: int
+) -> None:
+    jobs = Jobs(tmp_path)
+    job = jobs.submit(source, "gate", "understand", {})
+    job.lost_servers = 2
+    JobRunner(jobs, 1)._heard(job, {"event": "position", "reached_s": reached_s, "total_s": None})
+    assert job.lost_servers == left

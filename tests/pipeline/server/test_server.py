@@ -56,6 +56,7 @@ class Served:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
+            process_group=0,
         )
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
@@ -297,7 +298,7 @@ def test_a_camera_goes_on_after_a_restart_and_its_recording_is_kept(
         old.write_facts({"probe": {"kind": "camera"}})
         old.close()
         (run / "events.jsonl").write_text("recorded")
-        wanted |= {"out": str(run), "options": options, "address": None}
+        wanted |= {"out": str(run), "options": options, "address": None, "camera_worked": True}
         words = [sys.executable, "-m", "pipeline.server.job_process"]
         pipe = subprocess.PIPE
         with subprocess.Popen(words, cwd=ROOT, stdin=pipe, stdout=pipe, text=True) as job:
@@ -306,6 +307,37 @@ def test_a_camera_goes_on_after_a_restart_and_its_recording_is_kept(
             assert "is kept as the run yard-interrupted" in job.stdout.read()
     assert (tmp_path / "yard-interrupted" / "events.jsonl").read_text() == "recorded"
     assert (run / "manifest.json").is_file()
+
+
+@pytest.mark.slow
+def test_a_camera_outlasts_a_stop_of_all_processes_and_may_return_later(
+    tmp_path: Path, short_film: Path
+) -> None:
+    server = Served(tmp_path)
+    try:
+        with Loopback(short_film, loop=True) as camera:
+            source = f"{camera.url()}/user=me_password=S3CRET_channel=1.sdp"
+            wanted = {"source": source, "preset": "understand"}
+            job = server.client.post("/api/jobs", json=wanted).json()
+            assert "S3CRET" not in job["name"]
+            while server.job(job["id"], "running")["reached_s"] < 1:
+                time.sleep(0.1)
+            # As systemd does.
+            server.client.close()
+            whole = psutil.Process(server.process.pid)
+            for process in (*whole.children(recursive=True), whole):
+                process.terminate()
+                time.sleep(0.3)
+            assert "is not finished" in server.process.communicate(timeout=30)[1]
+        server.start()
+        events = tmp_path / ".reel3d-server" / "jobs" / f"{job['id']}.events"
+        assert soon(lambda: "connection refused" in events.read_text(), 60)
+        time.sleep(1)
+        server.job(job["id"], "running", wait_s=1)
+        server.client.post(f"/api/jobs/{job['id']}/cancel")
+        server.job(job["id"], "cancelled")
+    finally:
+        server.stop()
 
 
 @pytest.mark.slow
