@@ -6,7 +6,6 @@ import datetime
 import importlib.metadata
 import logging
 import platform
-import shutil
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable
@@ -156,8 +155,8 @@ def _warn_of_exports(folder: RunFolder) -> None:
 
 def release(prepared: PreparedRun, error: BaseException | None = None) -> None:
     """Release the run folder; remove it if it was created for an unusable source."""
-    if isinstance(error, SourceError) and prepared.folder.fresh:
-        shutil.rmtree(prepared.folder.path, ignore_errors=True)
+    if isinstance(error, SourceError):
+        prepared.folder.remove_if_fresh()
     prepared.folder.close()
 
 

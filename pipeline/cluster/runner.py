@@ -8,7 +8,8 @@ the run folder (stateful stages, exporters) run where that folder is.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -21,7 +22,7 @@ from pipeline.cluster.status import StatusReporter
 from pipeline.cluster.stream_run import Outcome, StreamRun
 from pipeline.config import RunConfig
 from pipeline.contract import Event, Source
-from pipeline.errors import SourceError
+from pipeline.errors import SourceError, UsageError
 from pipeline.lifecycle import PreparedRun, check_devices, prepare
 from pipeline.running_time import running_s
 from pipeline.scheduling import Limits, Scheduler, Worker, WorkerPool
@@ -83,7 +84,7 @@ class ClusterRunner:
                 runs = [prepared[place] for place in todo]
                 listeners = [listener.for_stream(run.source.name) for run in runs]
                 cores = runs[0].config.run.threads
-                with joined(self._address, share=self._share, cores=cores) as cluster:
+                with self._joined(runs, cores) as cluster:
                     ends = run_all(
                         runs,
                         listeners,
@@ -100,6 +101,18 @@ class ClusterRunner:
             for run in prepared.values():
                 run.folder.close()
         return [outcome for outcome in outcomes if outcome is not None]
+
+    @contextmanager
+    def _joined(self, runs: list[PreparedRun], cores: int | None) -> Generator[Cluster]:
+        """Connect to the cluster; without one, leave no folder in the way of the next attempt."""
+        with ExitStack() as stack:
+            try:
+                cluster = stack.enter_context(joined(self._address, share=self._share, cores=cores))
+            except UsageError:
+                for run in runs:
+                    run.folder.remove_if_fresh()
+                raise
+            yield cluster
 
 
 def run_all(

@@ -186,6 +186,11 @@ class RunFolder:
         """Release the folder for other processes."""
         self._held.close()
 
+    def remove_if_fresh(self) -> None:
+        """Remove the folder if this process has created it."""
+        if self.fresh:
+            shutil.rmtree(self.path, ignore_errors=True)
+
     def _load(self) -> None:
         try:
             tree = json.loads((self._state / "ledger.json").read_text(encoding="utf-8"))

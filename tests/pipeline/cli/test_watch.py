@@ -331,6 +331,12 @@ def test_a_run_in_parts_prints_the_problems_of_its_stages(film: Path, tmp_path: 
     assert lost.startswith(f"{part}: decode/camera: ")
 
 
+def test_a_cluster_that_is_not_there_leaves_no_folder(tmp_path: Path) -> None:
+    words = ("--runner", "cluster", "--address", "127.0.0.1:1", "--out", str(tmp_path))
+    assert main(["watch", "rtsp://one/live", "rtsp://two/live", *words, *UNDERSTAND]) == 2
+    assert list(tmp_path.iterdir()) == []
+
+
 @pytest.mark.slow
 def test_parts_outlast_their_configuration_file_and_are_deleted_whole(
     film: Path, tmp_path: Path
