@@ -42,7 +42,8 @@ from pipeline.errors import (
 )
 from pipeline.sources import scheme
 from pipeline.storage import Limit, Recording, free_folder
-from pipeline.storage.recording import Pruned, disk_bytes
+from pipeline.storage.part_files import disk_bytes
+from pipeline.storage.recording import Pruned
 from pipeline.telemetry import EventFollower, Receiver
 from pipeline.worker_process import end_unused
 

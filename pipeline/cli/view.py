@@ -88,7 +88,7 @@ def _view(options: argparse.Namespace, console: Console) -> int:
     shown = newest_part(options.folder)
     folder = RunFolder(run_of_place(shown))
     if interrupted := folder.interrupted:
-        advice = folder.advice_on_keyframes()
+        advice = folder.advice_on_finishing()
         hear(Warn(text=f"the run was interrupted; this is its last state{advice}"))
     if options.web:
         return _serve(options, Context(report=hear))

@@ -76,9 +76,9 @@ def own_search_path() -> Generator[None]:
     serialize: Any = (_find(where) or [None])[-1]
 
     def filtered(config: Any) -> Any:
-        own = set(map(os.path.abspath, sys.path))
+        own = set(map(os.path.realpath, sys.path))
         folders = getattr(config, "_py_driver_sys_path", [])
-        folders[:] = [folder for folder in folders if os.path.abspath(folder) in own]
+        folders[:] = [folder for folder in folders if os.path.realpath(folder) in own]
         return serialize(config)
 
     with replaced(where, filtered, "workers import Python files of the current folder"):

@@ -9,20 +9,18 @@
               .reel3d/recording.json    the camera, and the parts made from it
               .reel3d/newest            name of the newest part
 
-Only what is listed there is ever deleted: other folders, links, and files that were added to a part
-later are kept, and do not count towards a limit.
+Only the parts that are listed there are ever deleted, and of these only the `own_files`: other
+folders, links, and files that were added to a part are kept, and do not count towards a limit.
 """
 
 from __future__ import annotations
 
 import datetime
 import json
-import math
 import os
 import shutil
-import stat
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -33,19 +31,16 @@ from pipeline.contract.recording import NEWEST
 from pipeline.errors import OutputError
 from pipeline.sources import mask
 from pipeline.storage.locks import is_gone, lock
+from pipeline.storage.part_files import MANIFEST, disk_bytes, list_files, own_files
 from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
 
-__all__ = ["LATEST", "Limit", "Pruned", "Recording", "disk_bytes"]
+__all__ = ["LATEST", "Limit", "Pruned", "Recording"]
 
 NAME = "%Y-%m-%dT%H-%M-%SZ"
 LATEST = "latest"
 """Name of the link to the newest part."""
-MANIFEST = "manifest.json"
 LEAST_FREE_BYTES = 100_000_000
 """Free disk space below which parts are pruned, whatever the limit; more if parts need more."""
-SAME_WRITER_S = 120.0
-"""Time after the last known write of a run within which a file may still be its own, s. Copying a
-part or changing its owner also takes a while."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +87,8 @@ class Recording:
         self._parts: dict[str, list[str] | None] = {}
         """Name of each part, in order, to the names of the files and folders in it when its process
         ended; None if that was not seen."""
-        self._sizes: dict[str, int] = {}
+        self._sizes: dict[str, tuple[int, int]] = {}
+        """Name of a part that has ended to the time of its manifest, ns, and its size, bytes."""
         self._created = not os.path.lexists(path)
         if not self._created:
             self._parts = self._load()
@@ -196,7 +192,7 @@ class Recording:
             return
         # An attempt that found no camera leaves no folder.
         with suppress(OSError):
-            self._parts[part.name] = _entries(part)
+            self._parts[part.name] = list_files(part, ended=True)
             self._sizes.pop(part.name, None)
             self._save_if_possible()
 
@@ -241,17 +237,23 @@ class Recording:
 
     def size(self, live: Collection[str] = ()) -> int:
         """Return the disk space that all parts take, bytes."""
-        for name in self._parts:
-            if name in live or self._parts[name] is None:
-                self._sizes[name] = disk_bytes(self.path / name)
-            elif name not in self._sizes:
-                self._sizes[name] = disk_bytes(*self._made(name))
-        return sum(self._sizes[name] for name in self._parts)
+        return sum(self._size_of(name, live) for name in self._parts)
+
+    def _size_of(self, name: str, live: Collection[str]) -> int:
+        path, known = self.path / name, self._parts[name]
+        if name in live or known is None:
+            return disk_bytes(path)
+        # An export or a resumed run renews the manifest.
+        written_ns = 0
+        with suppress(OSError):
+            written_ns = (path / MANIFEST).stat().st_mtime_ns
+        if name not in self._sizes or self._sizes[name][0] != written_ns:
+            self._sizes[name] = written_ns, disk_bytes(*own_files(path, known))
+        return self._sizes[name][1]
 
     def _lacks_space(self, live: Collection[str]) -> bool:
         """Return whether the next part may not fit on the disk."""
-        self.size(live)
-        largest = max(self._sizes[part] for part in self._parts)
+        largest = max(self._size_of(name, live) for name in self._parts)
         return shutil.disk_usage(self.path).free < max(largest, LEAST_FREE_BYTES)
 
     def _exceeds(self, keep: Limit, name: str, live: Collection[str]) -> bool:
@@ -282,28 +284,13 @@ class Recording:
         if self._parts[name] is None:
             # Its supervisor was killed. A manifest tells its files from those added since.
             complete = RunFolder(path).manifest() is not None
-            is_added = _added_to(path)
-            own = (entry for entry in _entries(path) if _without(path / entry, is_added))
-            self._parts[name] = [MANIFEST, STATE] if complete else list(own)
+            self._parts[name] = [MANIFEST, STATE] if complete else list_files(path, ended=False)
             self._sizes.pop(name, None)
             self._save_if_possible()
         return True
 
-    def _made(self, name: str) -> list[Path]:
-        """Return the files and folders that runs have made in a part, in order of deletion."""
-        path, known = self.path / name, self._parts[name]
-        # A later `--resume` may have added some.
-        artifacts = (RunFolder(path).manifest() or {}).get("artifacts", ())
-        names = {*(known or ()), *(Path(artifact["path"]).parts[0] for artifact in artifacts)}
-        is_added, made = _added_to(path), list[Path]()
-        # Without its manifest the part is incomplete, in case the deletion is interrupted.
-        for entry in sorted(names, key=lambda entry: (entry != MANIFEST, entry == STATE, entry)):
-            whole = entry == STATE or not (path / entry).is_dir() or (path / entry).is_symlink()
-            made += [path / entry] if whole else _without(path / entry, is_added)
-        return made
-
     def _delete(self, name: str) -> Pruned:
-        path, made = self.path / name, self._made(name)
+        path, made = self.path / name, own_files(self.path / name, self._parts[name] or ())
         size = disk_bytes(*made)
         why = ""
         for entry in made:
@@ -311,55 +298,11 @@ class Recording:
                 remove(entry)
             except OSError as error:
                 why = error.strerror or type(error).__name__
-        left = len(_entries(path)) if path.is_dir() and not why else 0
+        left = len(os.listdir(path)) if path.is_dir() and not why else 0
         del self._parts[name]
         self._sizes.pop(name, None)
         self._save_if_possible()
         return Pruned(path, size, left, error=why)
-
-
-def disk_bytes(*paths: Path) -> int:
-    """Return the disk space that files and folders take, without following links."""
-    # Earlier places are hard links.
-    blocks = {status.st_ino: status.st_blocks for path in paths for status in _files(path)}
-    return 512 * sum(blocks.values())
-
-
-def _files(path: Path) -> Iterator[os.stat_result]:
-    """Yield the status of a file or link, or of all those in a folder."""
-    # It may be replaced or deleted in the meantime.
-    with suppress(OSError):
-        status = path.lstat()
-        if not stat.S_ISDIR(status.st_mode):
-            yield status
-            return
-        for entry in path.iterdir():
-            yield from _files(entry)
-
-
-def _added_to(part: Path) -> Callable[[Path], bool]:
-    """Return a test whether a path holds a file that came into a part after its run."""
-    # The manifest is written last. Without one, the working files tell when the run ended.
-    manifest = list(_files(part / MANIFEST))
-    written_ns = manifest[0].st_mtime_ns if manifest else math.inf
-    # A file that is moved keeps the time of its content, but not that of its status.
-    ends_s = (status.st_ctime for status in manifest or _files(part / STATE))
-    changed_s = max(ends_s, default=math.inf) + SAME_WRITER_S
-    return lambda path: any(
-        status.st_mtime_ns > written_ns or status.st_ctime > changed_s for status in _files(path)
-    )
-
-
-def _without(path: Path, is_added: Callable[[Path], bool]) -> list[Path]:
-    """Return the largest pieces of a file or folder to which nothing was added."""
-    if not is_added(path):
-        return [path]
-    entries = path.iterdir() if path.is_dir() and not path.is_symlink() else ()
-    return [piece for entry in entries for piece in _without(entry, is_added)]
-
-
-def _entries(folder: Path) -> list[str]:
-    return sorted(entry.name for entry in folder.iterdir())
 
 
 def _began(name: str) -> datetime.datetime | None:

@@ -72,7 +72,7 @@ class Entry:
     kept: list[str] = field(default_factory=list[str])
     """File names of saved messages under `.reel3d`."""
     artifacts: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
-    """Path, kind, bytes and sha256 of each artifact."""
+    """Each artifact; see `RunFolder.describe`."""
 
 
 def clean_name(name: str) -> str:
@@ -238,7 +238,7 @@ class RunFolder:
                 if not or_running:
                     raise UsageError(
                         f"{path} holds a camera run that was interrupted; `reel3d view`, `render`, "
-                        f"`search` and `ask` read its last state{folder.advice_on_keyframes()}"
+                        f"`search` and `ask` read its last state{folder.advice_on_finishing()}"
                     )
             elif not folder.busy:
                 # It may have been completed since.
@@ -276,6 +276,14 @@ class RunFolder:
             return f"a camera cannot be read again: give {option} to `reel3d watch`"
         return f"`reel3d run SOURCE --out {self.path} --resume {option}` makes it"
 
+    def advice_on_finishing(self) -> str:
+        """Return how to get the most from an `interrupted` run, after `; `; empty without a way."""
+        if not any(self._state.glob("*.Keyframes.*.npz")):
+            return self.advice_on_keyframes()
+        # Its place may have been far behind these keyframes.
+        options = f"--out {self.path} --resume --config {self.path / 'config.yaml'}"
+        return f"; the camera had been stopped, so `reel3d run SOURCE {options}` finishes it"
+
     def advice_on_keyframes(self) -> str:
         """Return how to reconstruct the place without the source, after `; `; empty without one."""
         if not (self.path / "transforms.json").is_file():
@@ -297,9 +305,16 @@ class RunFolder:
             return None
         if any(not (self._state / kept).is_file() for kept in entry.kept):
             return None
-        if any(self.describe(a["path"], a["kind"]) != a for a in entry.artifacts):
+        if any(not self._is_intact(a) for a in entry.artifacts):
             return None
         return entry
+
+    def _is_intact(self, artifact: dict[str, Any]) -> bool:
+        """Return whether the files of an artifact are unchanged; a user may have added others."""
+        return self._described_again(artifact)["sha256"] == artifact["sha256"]
+
+    def _described_again(self, artifact: dict[str, Any]) -> dict[str, Any]:
+        return self.describe(artifact["path"], artifact["kind"], artifact.get("files"))
 
     def forget(self, name: str) -> None:
         """Remove the results of a stage under another key, so that none are taken for current."""
@@ -425,7 +440,7 @@ class RunFolder:
         """Take the files of a stage for its result as they are now, so that a resume keeps them."""
         if (entry := self.entries.get(name)) is not None:
             there = (one for one in entry.artifacts if (self.path / one["path"]).exists())
-            entry.artifacts = [self.describe(one["path"], one["kind"]) for one in there]
+            entry.artifacts = [self._described_again(one) for one in there]
             self.record(name, entry)
 
     def kept(self, file: str) -> Message | Places:
@@ -471,13 +486,18 @@ class RunFolder:
                             return {name: archive[prefix + name] for name in names}
         return None
 
-    def describe(self, path: str, kind: str) -> dict[str, Any]:
-        """Return path, kind, bytes and sha256 of an artifact; for a folder, those of its files."""
+    def describe(self, path: str, kind: str, only: Collection[str] | None = None) -> dict[str, Any]:
+        """Return path, kind, bytes and sha256 of an artifact.
+
+        For a folder, these are of its files, and `files` has their relative paths; with `only`, of
+        those among them.
+        """
         digest, size = hashlib.sha256(), 0
         target = self.path / path
-        files = (
-            [target] if target.is_file() else sorted(p for p in target.rglob("*") if p.is_file())
-        )
+        inside = {p.relative_to(target).as_posix(): p for p in sorted(target.rglob("*"))}
+        wanted = inside.keys() if only is None else set(only)
+        names = [n for n, p in inside.items() if n in wanted and (p.is_file() or p.is_symlink())]
+        files = [target] if target.is_file() else [inside[n] for n in names if inside[n].is_file()]
         for file in files:
             if target.is_dir():
                 digest.update(f"{file.relative_to(target)}\0".encode())
@@ -485,7 +505,8 @@ class RunFolder:
                 while block := stream.read(1 << 20):
                     digest.update(block)
                     size += len(block)
-        return {"path": path, "kind": kind, "bytes": size, "sha256": digest.hexdigest()}
+        described = {"path": path, "kind": kind, "bytes": size, "sha256": digest.hexdigest()}
+        return described | {"files": names} if target.is_dir() else described
 
     def write_json(self, path: str, value: Any) -> None:
         """Write one JSON document."""

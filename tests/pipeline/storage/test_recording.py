@@ -11,7 +11,7 @@ import pytest
 
 from pipeline.contract.recording import NEWEST, newest_part
 from pipeline.errors import DiskFull, OutputError
-from pipeline.storage import Limit, Recording
+from pipeline.storage import Limit, Recording, RunFolder, part_files
 from pipeline.storage import recording as module
 from pipeline.storage.recording import LATEST
 
@@ -33,7 +33,8 @@ def make(recording: Recording, size: int = 400_000) -> Path:
     (part / ".reel3d" / "lock").touch()
     (part / "images").mkdir()
     (part / "images" / "0.jpg").write_bytes(bytes(size))
-    (part / "manifest.json").write_text(json.dumps({"artifacts": [{"path": "images"}]}))
+    images = RunFolder(part).describe("images", "images")
+    (part / "manifest.json").write_text(json.dumps({"artifacts": [images]}))
     return part
 
 
@@ -95,9 +96,11 @@ def test_added_files_stay_in_any_folder_and_do_not_count(yard: Recording) -> Non
     first, second = make(yard), make(yard)
     for part in (first, second):
         yard.end_part(part)
-    time.sleep(0.05)
     for name in ("edit.mp4", "images/mine.png"):
         (first / name).write_bytes(bytes(2_000_000))
+    # As after an export, and a copy that does not keep the times.
+    for name in ("manifest.json", "images/0.jpg"):
+        (first / name).touch()
     assert list(yard.prune(SMALL, ())) == []
     (pruned,) = yard.prune(Limit("0.5MB", bytes=500_000), ())
     assert 400_000 <= pruned.bytes < 430_000
@@ -105,14 +108,28 @@ def test_added_files_stay_in_any_folder_and_do_not_count(yard: Recording) -> Non
     assert left == ["edit.mp4", "images", "images/mine.png"]
 
 
+def test_a_later_export_counts_and_is_deleted(yard: Recording) -> None:
+    yard.end_part(part := make(yard))
+    before = yard.size()
+    (part / "kitti").mkdir()
+    (part / "kitti" / "poses.txt").write_bytes(bytes(100_000))
+    time.sleep(0.02)
+    RunFolder(part).relist({"kitti": "poses"})
+    assert yard.size() - before >= 100_000
+    # A resumed run lists only its own results.
+    (part / "manifest.json").write_text(json.dumps({"artifacts": []}))
+    assert [one.left for one in yard.prune(Limit("0MB", bytes=0), ())] == [0]
+
+
 def test_what_was_added_after_a_power_failure_stays(
     yard: Recording, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "SAME_WRITER_S", 0.02)
+    monkeypatch.setattr(part_files, "SAME_RUN_S", 0.02)
     part = make(yard)
     (part / "manifest.json").unlink()
     (part / ".reel3d" / "feed.jsonl").touch()
     time.sleep(0.1)
+    (part / ".reel3d" / "lock").touch()
     (part / "rescued").mkdir()
     (part / "rescued" / "old.txt").touch()
     os.utime(part / "rescued" / "old.txt", (0, 0))

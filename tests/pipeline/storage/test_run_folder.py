@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 from pipeline.atomic import WRITING, replacing, replacing_folder
-from pipeline.contract import Actions, Loss
-from pipeline.errors import DiskFull, OutputError
+from pipeline.contract import Actions, Keyframes, Loss
+from pipeline.errors import DiskFull, OutputError, UsageError
 from pipeline.storage import Snapshots
 from pipeline.storage.run_folder import Entry, RunFolder, clean_name, fingerprint, free_folder
 from pipeline.telemetry import Meter
@@ -295,3 +295,37 @@ def test_several_places_need_no_links(
     assert RunFolder(tmp_path).link_first_place(artifacts) == []
     assert not (tmp_path / "places" / "0").exists()
     assert "places/0 is left out" in caplog.text
+
+
+def test_a_file_that_a_user_adds_to_a_folder_leaves_it_done(tmp_path: Path) -> None:
+    folder = RunFolder.create(tmp_path, resume=False)
+    folder.close()
+    (images := tmp_path / "images").mkdir()
+    for name in ("0.jpg", "1.jpg"):
+        (images / name).write_text(name)
+    artifact = folder.describe("images", "images")
+    assert artifact["files"] == ["0.jpg", "1.jpg"]
+    folder.record("export/a", Entry("key", "made", artifacts=[artifact]))
+    (images / "mine.png").write_text("mine")
+    assert folder.done("export/a", "key")
+    (images / "1.jpg").unlink()
+    assert not folder.done("export/a", "key")
+
+
+def test_an_interrupted_camera_run_is_resumed_if_its_keyframes_are_saved(tmp_path: Path) -> None:
+    folder = RunFolder.create(tmp_path, resume=False)
+    folder.write_facts({"probe": {"kind": "camera"}})
+    folder.close()
+    (tmp_path / "transforms.json").touch()
+    with pytest.raises(UsageError, match=r"images pose\.model=given"):
+        RunFolder.finished(tmp_path)
+    keyframes = Keyframes(
+        images=np.zeros((1, 16, 16, 3), np.uint8),
+        pts_ns=np.zeros(1, np.int64),
+        index=np.zeros(1, np.int64),
+        sharpness=np.ones(1, np.float32),
+        shot=np.zeros(1, np.int32),
+    )
+    folder.keep("keyframe/parallax", "key", keyframes)
+    with pytest.raises(UsageError, match="--resume --config"):
+        RunFolder.finished(tmp_path)
