@@ -72,7 +72,8 @@ def own_files(part: Path, known: Collection[str]) -> list[Path]:
         if artifact.get("files"):
             own.discard(artifact["path"])
             own.update(f"{artifact['path']}/{name}" for name in artifact["files"])
-        else:
+        elif not any(name.startswith(f"{artifact['path']}/") for name in own):
+            # A file, or a folder of an earlier version.
             own.add(artifact["path"])
 
     def pieces(path: Path) -> list[Path]:

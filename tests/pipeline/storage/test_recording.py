@@ -92,10 +92,15 @@ def test_what_no_run_made_is_kept(yard: Recording, tmp_path: Path) -> None:
     assert (tmp_path / "moved" / "images" / "0.jpg").is_file()
 
 
-def test_added_files_stay_in_any_folder_and_do_not_count(yard: Recording) -> None:
+@pytest.mark.parametrize("listed_by", ["part", "manifest"])
+def test_added_files_stay_in_any_folder_and_do_not_count(yard: Recording, listed_by: str) -> None:
     first, second = make(yard), make(yard)
     for part in (first, second):
         yard.end_part(part)
+    if listed_by == "part":
+        (first / "manifest.json").write_text(json.dumps({"artifacts": [{"path": "images"}]}))
+    else:
+        (first / part_files.LISTING).unlink()
     for name in ("edit.mp4", "images/mine.png"):
         (first / name).write_bytes(bytes(2_000_000))
     # As after an export, and a copy that does not keep the times.
