@@ -21,6 +21,7 @@ def exit_unless_finished(code: int) -> None:
     if code in (0, PartNotMade.exit_code):
         return
     atexit._run_exitfuncs()  # pyright: ignore[reportPrivateUsage]
-    with suppress(OSError):
+    # It is None if the process was started without it.
+    with suppress(OSError, AttributeError):
         sys.stdout.flush()
     os._exit(code)

@@ -116,12 +116,15 @@ def discard(file: TextIO) -> None:
         os.dup2(nowhere.fileno(), file.fileno())
 
 
-def print_line(line: object, file: TextIO) -> bool:
+def print_line(line: object, file: TextIO | None) -> bool:
     """Print a line; return False if its reader is gone. After any failure, lines are discarded.
 
     Raises:
         OutputError: The line cannot be written for another reason, such as a full disk.
     """
+    if file is None:
+        # The process was started with this stream closed.
+        return True
     try:
         file.flush()
         if isinstance(getattr(file, "buffer", None), io.BufferedWriter | io.FileIO):
