@@ -67,12 +67,12 @@ def measured(
     code, rows = code_version(), list[dict[str, Any]]()
     if path.exists():
         rows = [json.loads(row) for row in path.read_text().splitlines()]
-    results = [kind(**row) for row in rows if row.pop("code", None) == code]
+    results = [kind(**row) for row in rows if row.pop("code_version", None) == code]
     done = {(result.kind, result.name) for result in results}
     with path.open("a") as file:
         for case in cases:
             if (case.kind, case.name) not in done:
                 results.append(measure(case))
-                file.write(json.dumps(asdict(results[-1]) | {"code": code}) + "\n")
+                file.write(json.dumps(asdict(results[-1]) | {"code_version": code}) + "\n")
                 file.flush()
     return results

@@ -12,7 +12,7 @@ from benchmarks import continued
 class Result:
     kind: str
     name: str
-    code_seen: str = ""
+    code: str = ""
 
 
 def test_results_of_other_code_are_measured_again(
@@ -28,7 +28,7 @@ def test_results_of_other_code_are_measured_again(
         monkeypatch.setattr(continued, "code_version", lambda: code)
         cases = [Result("room", name) for name in names]
         results = continued.measured(tmp_path / "results.jsonl", Result, cases, measure)
-        return [result.code_seen for result in results]
+        return [result.code for result in results]
 
     assert [run("old", "a"), run("new", "a"), run("old", "ab")] == [["old"], ["new"], ["old"] * 2]
     assert calls == ["old a", "new a", "old b"]
