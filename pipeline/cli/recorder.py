@@ -370,7 +370,7 @@ class Recorder:
         # Not by their names, since the clock may have been set back.
         since = dropwhile(lambda part: part.folder.name != event["part"], list(self._latest))
         own = next(since, None)
-        # Each test alone fails after a step of the clock: a part follows it forward, but not back.
+        # Both tests are needed: a part follows forward steps of the clock, but not backward ones.
         return own is None or not any(
             later.started_ns is not None
             and event.get("start_utc", "") >= utc_text(later.started_ns)

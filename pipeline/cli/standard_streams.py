@@ -128,7 +128,7 @@ def print_line(line: object, file: TextIO | None) -> bool:
     try:
         file.flush()
         if isinstance(getattr(file, "buffer", None), io.BufferedWriter | io.FileIO):
-            # Past the buffer: a thread that waits with its lock would keep the process from ending.
+            # Bypass the buffer: a blocked thread would hold its lock and prevent the exit.
             _write_all(file.fileno(), os.fsencode(f"{line}\n"))
         else:
             print(line, file=file, flush=True)

@@ -194,7 +194,7 @@ class EventPrinter:
         self._folders_only = folders_only
         self._out = sys.stdout
         self.failed = False
-        """Whether lines could not be written, for another reason than a reader that is gone."""
+        """Whether a write failed for any reason other than a closed reader."""
 
     def __call__(self, event: str) -> None:
         """Print a line."""

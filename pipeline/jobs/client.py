@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import importlib
 import importlib.metadata
-import ipaddress
 import logging
 import os
 import re
@@ -23,7 +22,7 @@ from urllib.parse import urlsplit
 
 from pipeline.cluster.auth import PLACES, Token, find_token
 from pipeline.errors import Reel3dError, UsageError, later
-from pipeline.sources import mask, scrub
+from pipeline.sources import is_loopback, mask, scrub
 
 asyncio = later("asyncio")
 
@@ -183,7 +182,7 @@ def connect(address: str | None = None, token_file: Path | None = None) -> JobSe
             f"the cluster runs Ray {scrub(version)} and this machine {own}; the job uses the "
             "cluster's"
         )
-    if url.startswith("http:") and not _is_loopback(url):
+    if url.startswith("http:") and not is_loopback(url):
         warnings.append(
             f"{url} is not encrypted: others on the network can read the "
             + ("token; use https:// or a tunnel" if token else "job")
@@ -315,14 +314,6 @@ def _refusal(status: int, body: str, what: str, url: str) -> str:
 def _release(version: str) -> tuple[int, ...]:
     found = re.match(r"(\d{1,6})\.(\d{1,6})", version)
     return (int(found[1]), int(found[2])) if found else (0,)
-
-
-def _is_loopback(url: str) -> bool:
-    host = urlsplit(url).hostname or ""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def _is_ours(job: Any) -> bool:

@@ -25,7 +25,7 @@ from pipeline.worker import keep_stopping_sources
 __all__ = ["main"]
 
 WAIT_S = 10**9
-"""Time for which a camera that has worked is waited for, s: as for any outage, without an end."""
+"""Time to wait for a camera that has worked before, s; in effect unlimited, as in any outage."""
 
 
 class _Printed:

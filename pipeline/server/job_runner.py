@@ -29,8 +29,8 @@ SAVE_EVERY_S = 0.5
 """Shortest interval at which the position of a job is written."""
 MOST_LOST_SERVERS = 3
 """Number of server crashes after which a job fails, for example if it runs out of memory."""
-WELL_S = 600.0
-"""Time of a camera after which earlier crashes no longer count; its job may run for years."""
+STABLE_S = 600.0
+"""Recording time after which a camera job's crash count is reset, s; it may run for years."""
 STATES: dict[int, State] = {0: "done", 4: "incomplete"}
 
 log = logging.getLogger(__name__)
@@ -128,7 +128,7 @@ class JobRunner:
             if self._jobs.is_cancelled(job.id):
                 job.state = "cancelled"
             elif self._closing.is_set():
-                if self._lacks_end(job):
+                if self._is_unfinished_recording(job):
                     log.warning(
                         "the run of camera %s is not finished: its events are kept, and another "
                         "run begins with the next start; to finish a run, cancel its job first",
@@ -141,11 +141,11 @@ class JobRunner:
                 job.state = STATES.get(code, "failed")
                 if job.state == "failed" and not job.error:
                     job.error = f"its process ended with code {code}"
-        if job.state == "cancelled" and self._lacks_end(job):
+        if job.state == "cancelled" and self._is_unfinished_recording(job):
             job.error = job.error or "its run was interrupted before it was finished"
         self._jobs.end(job)
 
-    def _lacks_end(self, job: Job) -> bool:
+    def _is_unfinished_recording(self, job: Job) -> bool:
         """Return whether a job has recorded a camera, and its run is not finished."""
         finished = (self._jobs.folder / job.name / "manifest.json").is_file()
         return is_camera(job.source) and job.reached_s > 0 and not finished
@@ -198,7 +198,7 @@ class JobRunner:
         match event:
             case {"event": "position", "reached_s": reached_s, "total_s": total_s}:
                 job.reached_s, job.total_s = reached_s, total_s
-                if reached_s > WELL_S and is_camera(job.source):
+                if reached_s > STABLE_S and is_camera(job.source):
                     job.lost_servers = 0
             case {"event": "stage", "stage": stage, "state": "running"}:
                 job.stage = stage

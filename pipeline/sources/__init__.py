@@ -8,6 +8,7 @@ from pipeline.sources.image_files import IMAGE_SUFFIXES
 from pipeline.sources.urls import (
     CAMERAS,
     is_camera,
+    is_loopback,
     mask,
     masked,
     plain_path,
@@ -22,6 +23,7 @@ __all__ = [
     "IMAGE_SUFFIXES",
     "check_scheme",
     "is_camera",
+    "is_loopback",
     "mask",
     "masked",
     "plain_path",

@@ -9,6 +9,7 @@ of each host::
 
 from __future__ import annotations
 
+import ipaddress
 import netrc
 import os
 import re
@@ -20,6 +21,7 @@ from pipeline.errors import SourceError, UsageError
 __all__ = [
     "CAMERAS",
     "is_camera",
+    "is_loopback",
     "mask",
     "masked",
     "plain_path",
@@ -169,6 +171,15 @@ def plain_path(uri: str) -> str:
             "path"
         )
     return path
+
+
+def is_loopback(url: str) -> bool:
+    """Return whether the host of a URL is this machine's loopback interface."""
+    host = urlsplit(url).hostname or ""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def with_login(uri: str) -> str:

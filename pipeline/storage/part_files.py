@@ -1,7 +1,7 @@
 """Which files in a part of a recording were made by reel3d, and which were added by a user.
 
-They are told apart by name, since times change when a recording is copied. A part lists the files
-that its process has left, and its manifest those of a later export or resumed run.
+Files are identified by path, because timestamps change when a recording is copied. Each part stores
+a list of the files that its process wrote; its manifest covers later exports and resumed runs.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ SAME_RUN_S = 120.0
 
 
 def list_files(part: Path, *, ended: bool) -> list[str]:
-    """Record in a part which files its process has left; return the names at its top level.
+    """Record in a part which files its process wrote; return the names at its top level.
 
     Args:
         part: The run folder.
-        ended: Whether the process has just ended. If it did unseen, as in a power failure, only
-            times can tell which files were added since.
+        ended: Whether the process has just ended. Otherwise, as after a power failure, files that
+            were added since are identified by their timestamps.
 
     Raises:
         OSError: The folder cannot be read.
@@ -42,7 +42,7 @@ def list_files(part: Path, *, ended: bool) -> list[str]:
     written_s = changed_s = math.inf
     if working and not ended:
         written_s = max(status.st_mtime for status in working) + SAME_RUN_S
-        # A file that is moved in keeps the time of its content, but not that of its status.
+        # Moving a file into the folder preserves its mtime, but updates its ctime.
         changed_s = max(status.st_ctime for status in working) + SAME_RUN_S
     own = {
         path.relative_to(part): status.st_mtime <= written_s and status.st_ctime <= changed_s

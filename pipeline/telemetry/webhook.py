@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import http.client
-import ipaddress
 import math
 import random
 import re
@@ -26,7 +25,7 @@ from typing import Any, Self
 from urllib.parse import unquote, urlsplit, urlunsplit
 
 from pipeline.errors import UsageError
-from pipeline.sources import with_login
+from pipeline.sources import is_loopback, with_login
 from pipeline.version import version
 
 __all__ = ["Webhook"]
@@ -179,7 +178,7 @@ class Webhook:
         except (OSError, http.client.HTTPException) as error:
             raise _explained(error) from None
         except ValueError:
-            # That of the proxy: the other one was checked. The error's text may hold its password.
+            # The proxy's address is malformed. The error's text may contain its password.
             raise _Refused("its address is not of the form http://host:port", tries=1) from None
 
     def _tell(self, why: str) -> None:
@@ -260,12 +259,8 @@ def _explained(error: Exception) -> _Refused:
 def _proxies(url: str) -> dict[str, str]:
     """Return the proxy of the environment for a URL, by its scheme; none for this machine."""
     parts = urlsplit(url)
-    try:
-        local = ipaddress.ip_address(parts.hostname or "").is_loopback
-    except ValueError:
-        local = parts.hostname == "localhost"
     proxy = urllib.request.getproxies().get(parts.scheme)
-    direct = local or urllib.request.proxy_bypass(parts.netloc)
+    direct = is_loopback(url) or urllib.request.proxy_bypass(parts.netloc)
     return {parts.scheme: proxy} if proxy and not direct else {}
 
 

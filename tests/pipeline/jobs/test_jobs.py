@@ -386,7 +386,7 @@ def test_an_open_network_is_told(
     address, server = elsewhere
     server.answer = (200, b'{"ray_version": "2.99.1", "version": "4"}')
     assert len(job_server.connect(address).warnings) == 1
-    monkeypatch.setattr(job_server, "_is_loopback", lambda url: False)
+    monkeypatch.setattr(job_server, "is_loopback", lambda url: False)
     newer, open_ = job_server.connect(address).warnings
     assert "the cluster runs Ray 2.99.1 and this machine" in newer
     assert "anybody there can run code" in open_
