@@ -83,7 +83,8 @@ class CudaBackend:
     @property
     def free_bytes(self) -> int:
         """See the contract."""
-        return torch.cuda.mem_get_info()[0]
+        cached = torch.cuda.memory_reserved() - torch.cuda.memory_allocated()
+        return torch.cuda.mem_get_info()[0] + cached
 
     def render(
         self,

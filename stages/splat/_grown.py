@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import torch
+from scipy.ndimage import median_filter
 from scipy.spatial import cKDTree
 from torch import Tensor
 
@@ -26,6 +27,12 @@ Array = npt.NDArray[Any]
 
 LEAST_COMMON = 2
 """Number of views that two states of the same place have in common at least."""
+LEAST_STEP, STEPS = 0.01, 7
+"""Distance between successive cameras that shows the scale, as a share of `Grown.reach`, and the
+number of such steps around a camera that give its own."""
+RESCALED = 0.02
+"""Share by which the scale at a camera must differ from that of the place to be followed. Measured
+on a real clip: following smaller changes loses up to 0.3 dB."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -106,8 +113,8 @@ class Grown:
     def carried(self, views: Views) -> dict[str, Tensor] | None:
         """Return the Gaussians in another state of the place; None if it is another place.
 
-        Each moves with a camera that looks at it. So they follow when a loop is closed, and into
-        the final world, which has other axes and another scale.
+        Each moves with a camera that looks at it, and is scaled like the path there. So they follow
+        when a loop is closed, and into the final world, which has other axes and another scale.
         """
         _, old, new = np.intersect1d(self.index, views.index, return_indices=True)
         if len(old) < LEAST_COMMON:
@@ -120,9 +127,10 @@ class Grown:
         parts = {name: tensor.cpu().numpy()[finite] for name, tensor in self.gaussians.items()}
         looked_at = before[:, :3, 3] + self.reach * before[:, :3, 2]
         _, owner = cKDTree(looked_at).query(parts["means"])
-        moved = (before != after).any(axis=(1, 2)) | (scale != 1)
+        scales = _local_scales(before[:, :3, 3], after[:, :3, 3], LEAST_STEP * self.reach, scale)
+        moved = (before != after).any(axis=(1, 2)) | (scales != 1)
         for k in np.flatnonzero(moved):
-            _move(parts, np.flatnonzero(owner == k), before[k], after[k], scale)
+            _move(parts, np.flatnonzero(owner == k), before[k], after[k], scales[k])
         whole = keeps_beginning(self.index.tolist(), views.index.tolist(), views.dropped_before)
         if not whole or (views.growing and self.index[-1] not in views.index):
             # What only dropped views saw would take room; what only withdrawn ones saw is wrong.
@@ -130,6 +138,21 @@ class Grown:
             seen = within_sight(parts["means"], views, every, scale * self.reach)
             parts = {name: part[seen] for name, part in parts.items()}
         return {name: torch.from_numpy(part) for name, part in parts.items()}
+
+
+def _local_scales(before: Array, after: Array, least_step: float, scale: float) -> Array:
+    """Return the factor [K] on lengths at each position [K, 3] of a path; `scale` is the usual one.
+
+    Closing a loop corrects a drift of the scale, which differs along the path.
+    """
+    old, new = (np.linalg.norm(np.diff(path, axis=0), axis=1) for path in (before, after))
+    long = np.flatnonzero(old > least_step)
+    # The steps of a young place change with its focal length, and its depths do not follow them.
+    if len(long) < 2 * STEPS:
+        return np.full(len(before), scale)
+    ratios = median_filter(new[long] / old[long], STEPS, mode="mirror")
+    local = np.interp(np.arange(len(before)), long + 0.5, ratios)
+    return np.where(np.abs(local - scale) > RESCALED * scale, local, scale)
 
 
 def _move(parts: dict[str, Array], rows: Array, before: Array, after: Array, scale: float) -> None:

@@ -20,7 +20,7 @@ from stages.splat._frozen import Paged
 from stages.splat._grown import Grown
 from stages.splat._memory import fits
 from stages.splat._options import TrainingOptions
-from stages.splat._start import planned_steps, start
+from stages.splat._start import planned_steps, reach_of, start
 from stages.splat._train import Trainer
 
 __all__ = ["Session"]
@@ -118,7 +118,6 @@ class Session:
         views, trainer = self._views, self.trainer
         before = self._before
         drawn = dict(zip(views.index.tolist(), trainer.training_views.drawn.tolist(), strict=True))
-        focal_px = views.intrinsics[0, 0, 0] * 320 / max(views.images.shape[1:3])
         gaussians = trainer.with_squares()
         return Grown(
             gaussians=Paged(gaussians, self._stage.context.scratch)
@@ -126,7 +125,7 @@ class Session:
             else gaussians,
             index=views.index,
             T_world_camera=views.T_world_camera,
-            reach=trainer.scale / 100 * focal_px,
+            reach=reach_of(views, trainer.scale),
             drawn=drawn,
             steps=trainer.step + (0 if before is None else before.steps),
             cpu_s=time.process_time() - self._cpu_s,

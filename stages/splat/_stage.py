@@ -94,7 +94,8 @@ class SplatStage(Stage[O]):
             self._backend = None
         self._backend = self._backend or self._new_backend()
         self._change_place(views)
-        grown, self._grown, self._left = self._grown, None, None
+        # The place that was left may be finished next.
+        grown, self._grown = self._grown, None
         return Session(self, self._backend, views, points, grown).run()
 
     def snapshot(self) -> dict[str, Any] | None:

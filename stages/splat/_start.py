@@ -25,7 +25,7 @@ from stages.splat._seeding import add_unexplained, all_points
 from stages.splat._train import SQUARES, Trainer
 from stages.splat._training_views import TrainingViews
 
-__all__ = ["planned_steps", "scene_scale", "start", "usual_count"]
+__all__ = ["planned_steps", "reach_of", "scene_scale", "start", "usual_count"]
 
 BYTES_EACH = 1600
 """Memory of a Gaussian of degree 3 in training: 59 floats, their gradients and both moments, and
@@ -153,7 +153,9 @@ def _grow(
         new = grown.new_in(views)
         more = min(max(len(views.index) / USUAL_VIEWS, 1), MOST_ACTIVE)
         trainer.room = min(round(more * trainer.most), trainer.limit)
-        if len(views.index) > LARGE and trainer.limit > trainer.room:
+        # A place that had frozen parts may have been thinned out since.
+        many = len(carried["means"]) > (MOST_ACTIVE + 1) * usual_count(trainer.training_views)
+        if (many or len(views.index) > LARGE) and not trainer.options.gaussians:
             carried = _freeze(trainer, carried, grown, views, scratch)
         trainer.replace(carried)
     # Without memory for more, the training itself decides how many it can keep.
@@ -177,8 +179,14 @@ def _freeze(
     training_views = trainer.training_views
     active = active_views(training_views.trained, training_views.drawn, grown.new_in(views))
     training_views.trained = np.intersect1d(training_views.trained, active)
-    seen = within_sight(gaussians["means"].numpy(), views, active, grown.reach)
-    in_all = min(MOST_IN_ALL * trainer.most, trainer.limit)
+    seen = within_sight(gaussians["means"].numpy(), views, active, reach_of(views, trainer.scale))
+    # Not by the free memory: what is dropped when it is short for a moment would not come back.
+    most_frozen = MOST_IN_ALL * usual_count(training_views) - trainer.room
+    if np.count_nonzero(~seen) > most_frozen:
+        trainer.warn(
+            "the place has too many splats, so its older parts become blurred; a lower "
+            "keyframe.max_keyframes divides a long way into stretches with splats of their own"
+        )
 
     def most_opaque(chosen: np.ndarray[Any, Any], count: int) -> dict[str, Tensor]:
         rows = np.flatnonzero(chosen)
@@ -186,7 +194,7 @@ def _freeze(
             rows = np.sort(rows[np.argsort(-gaussians["opacities"].numpy()[rows])[:count]])
         return {name: tensor[rows] for name, tensor in gaussians.items()}
 
-    trainer.frozen = Paged(most_opaque(~seen, in_all - trainer.room), scratch)
+    trainer.frozen = Paged(most_opaque(~seen, most_frozen), scratch)
     return most_opaque(seen, trainer.room)
 
 
@@ -226,6 +234,11 @@ def usual_count(training_views: TrainingViews) -> int:
     """Return the default number of Gaussians for images of this size."""
     width, height = training_views.size
     return min(max(round(A_PIXEL_OF_SIDE * math.sqrt(width * height)), FEWEST), MOST)
+
+
+def reach_of(views: Views, scale: float) -> float:
+    """Return the typical distance from a camera to what it sees, given the `scene_scale`."""
+    return scale / 100 * views.intrinsics[0, 0, 0] * 320 / max(views.images.shape[1:3])
 
 
 def scene_scale(views: Views, xyz: np.ndarray[Any, Any]) -> float:

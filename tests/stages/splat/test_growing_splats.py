@@ -66,8 +66,9 @@ def only(splats: Splats, rows: np.ndarray | slice) -> Splats:
 
 
 def seen_from(poses: np.ndarray, *, growing: bool) -> Views:
-    views = select_views(splatted.room()[1], range(len(poses)))
-    return replace(views, T_world_camera=poses, growing=growing)
+    views, rows = splatted.room()[1], np.arange(len(poses))
+    views = select_views(views, rows % len(views.index))
+    return replace(views, index=rows, T_world_camera=poses, growing=growing)
 
 
 def moved(turn: list[float], shift: list[float]) -> np.ndarray:
@@ -104,6 +105,20 @@ def test_splats_follow_the_cameras_that_see_them() -> None:
     there = carried(both, seen_from(before, growing=True), seen_from(after, growing=True))
     assert np.array_equal(pictures(splats), pictures(there))
     assert psnr(pictures(splats), pictures(there, moves @ away)) > 60
+
+
+def test_splats_follow_a_loop_that_corrects_the_scale_of_its_end() -> None:
+    splats, poses = scene(), np.stack(list(cameras()))
+    path = np.stack([moved([0, 0, 0], [0.1 * k, 0, 0]) @ poses[0] for k in range(8)])
+    above = replace(splats, means=splats.means - np.float32([0, 40, 0]))
+    before = np.concatenate([moved([0, 0, 0], [0, y, 0]) @ path for y in (0, -20, -40)])
+    after = before.copy()
+    after[12:, :3, 3] *= 1.1
+    states = [seen_from(one, growing=True) for one in (before, after)]
+    assert np.array_equal(carried(splats, *states).means, splats.means)
+    there = carried(above, *states)
+    np.testing.assert_allclose(there.means, 1.1 * above.means, atol=1e-4)
+    np.testing.assert_allclose(there.log_scales, above.log_scales + np.log(1.1), atol=1e-4)
 
 
 def test_splats_that_only_dropped_keyframes_saw_go_with_them() -> None:
@@ -278,11 +293,8 @@ def test_new_splats_do_not_take_the_place_of_a_whole_region() -> None:
     assert 0.4 < (trainer.gaussians["means"][:-half, 0] < middle).float().mean() < 0.55
 
 
-@pytest.mark.slow
-def test_a_room_far_behind_is_frozen_until_its_turn(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    """Three rooms above each other, of 20 views each."""
+def three_rooms() -> tuple[Views, Grown]:
+    """Return rooms above each other, of 20 views and about 2000 splats each."""
     _, views, splats = splatted.room()
     views = select_views(views, np.arange(60) % len(views.index))
     poses = views.T_world_camera.copy()
@@ -293,12 +305,43 @@ def test_a_room_far_behind_is_frozen_until_its_turn(
     count = len(parts["means"]) // 3
     parts["means"][:, 1] += 100 * (np.arange(3 * count) // count)
     drawn = {frame: (frame % 8 > 0) * (2 if frame < 20 else 1) for frame in range(60)}
-    grown = replace(grown_of(replace(splats, **parts), views, reach=2.5), drawn=drawn)
+    return views, replace(grown_of(replace(splats, **parts), views, reach=2.5), drawn=drawn)
+
+
+@pytest.mark.parametrize(
+    ("large", "usual", "free_bytes", "warned"),
+    [
+        pytest.param(48, 10_000, 8_000_000, False, id="memory is short"),
+        pytest.param(160, 1500, 10**10, False, id="thinned out"),
+        pytest.param(48, 250, 10**10, True, id="too many"),
+    ],
+)
+def test_frozen_splats_are_not_dropped_without_a_warning(
+    monkeypatch: pytest.MonkeyPatch, large: int, usual: int, free_bytes: int, warned: bool
+) -> None:
+    views, grown = three_rooms()
+    monkeypatch.setattr(_start, "LARGE", large)
+    monkeypatch.setattr(_start, "usual_count", lambda _: usual)
+    monkeypatch.setattr(CpuBackend, "free_bytes", free_bytes)
+    stage, events = cpu.Model(cpu.Config(degree=0, largest_px=64)), list[Event]()
+    stage.open(Context(threads=1, report=events.append))
+    trainer = _start.start(stage, stage._backend, views, None, grown, time.perf_counter)
+    stage.close()
+    assert any("too many splats" in str(event) for event in events) == warned
+    assert (len(trainer.frozen["means"]) == len(grown.gaussians["means"]) // 3) != warned
+
+
+@pytest.mark.slow
+def test_a_room_far_behind_is_frozen_until_its_turn(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    views, grown = three_rooms()
+    count = len(grown.gaussians["means"]) // 3
     stage = cpu.Model(cpu.Config(degree=0, largest_px=64))
     stage.open(Context(threads=1, scratch=tmp_path))
     monkeypatch.setattr(_start, "MOMENT_S", 60)
     monkeypatch.setattr(_start, "LARGE", 48)
-    first, unchanged = parts["means"][:count], []
+    first, unchanged = grown.gaussians["means"][:count].numpy(), []
     for _ in range(7):
         session = Session(stage, stage._backend, views, None, grown, itertools.count().__next__)
         if not unchanged:
@@ -390,6 +433,17 @@ def test_the_splats_of_a_place_continue_when_the_camera_returns(grown: Any) -> N
     assert stage._grown.is_of(first)
     assert all(stage._grown.drawn[frame] >= steps for frame, steps in drawn.items())
     assert stage._grown.repeated > 0, "it is the same state again"
+
+
+@pytest.mark.slow
+def test_a_place_that_was_left_is_finished_from_its_grown_splats(grown: Any) -> None:
+    stage, events, points = grown
+    other = replace(state(5), index=state(5).index + 1000)
+    stage.process(other, points)
+    stage.process(replace(other, growing=False), points)
+    events.clear()
+    stage.process(room(), points)
+    assert "growing_cpu_s" in [event.name for event in events if isinstance(event, Metric)]
 
 
 @pytest.mark.slow
