@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import numpy as np
@@ -34,6 +34,9 @@ class _Integrated:
     """A view that was integrated."""
 
     T_world_camera: npt.NDArray[np.float64]
+    focal_px: float
+    typical: float
+    """Median of its depth."""
     some: Map
     """Some pixels of its depth map, which was perhaps estimated again since."""
     farthest: float
@@ -44,8 +47,11 @@ class _Integrated:
     """Where they were integrated."""
 
     def moved(self, views: Views, depth: DepthMaps, row: int) -> float:
-        """Return by how much pose or depth have changed since, in world units."""
-        moved = np.abs(views.T_world_camera[row] - self.T_world_camera)[:3].max()
+        """Return by how much camera or depth have moved its surface since, in world units."""
+        pose = np.abs(views.T_world_camera[row] - self.T_world_camera)[:3]
+        # Halfway to the border of the image.
+        zoom = abs(1 / views.intrinsics[row, 0, 0] - 1 / self.focal_px) * views.images.shape[2] / 4
+        moved = max(pose[:, 3].max(), self.typical * max(pose[:, :3].max(), zoom))
         change = np.abs(_some(depth, row) - self.some)
         change = change[np.isfinite(change)]
         return max(float(moved), float(np.median(change)) if change.any() else 0.0)
@@ -75,6 +81,8 @@ class Grid:
         self.mesh = GrowingMesh(volume)
         self._integrated: dict[int, _Integrated] = {}
         """What was integrated, by the number of the frame."""
+        self._inherited: dict[int, Blocks] = {}
+        """Blocks of the views that were thinned out, by the nearest frame that is left."""
 
     def update(
         self,
@@ -127,6 +135,8 @@ class Grid:
             # Copied, since a view of shared memory would keep all of it.
             self._integrated[index] = _Integrated(
                 views.T_world_camera[row].copy(),
+                float(views.intrinsics[row, 0, 0]),
+                _typical(_some(depth, row), farthest),
                 _some(depth, row).copy(),
                 farthest,
                 np.packbits(known),
@@ -143,10 +153,14 @@ class Grid:
         there = {i: row for row, i in enumerate(views.index.tolist()) if i in self._integrated}
         if self._integrated and not keeps_beginning(self._integrated, there, views.dropped_before):
             return False
-        # Older views that are missing were only thinned out, and their surface stays.
         if withdrawn := [i for i in self._integrated if i > views.index[-1]]:
-            self._take_back(withdrawn, views, depth, farthest)
-        self._integrated = {i: self._integrated[i] for i in there}
+            self._take_back(withdrawn, withdrawn, views, depth, farthest)
+        # Older views that are missing were only thinned out, and their surface stays.
+        for i in self._integrated.keys() - there.keys():
+            nearest = min(there, key=lambda other, i=i: abs(other - i))
+            blocks = [self._inherited.pop(one) for one in (i, nearest) if one in self._inherited]
+            blocks.append(self._integrated.pop(i).blocks)
+            self._inherited[nearest] = np.unique(np.concatenate(blocks))
         voxels = {
             i: one.moved(views, depth, there[i]) / self.volume.voxel
             for i, one in self._integrated.items()
@@ -158,16 +172,21 @@ class Grid:
         if views.provisional:
             moved = moved[: max(far, again)]
         if moved:
-            self._take_back(moved, views, depth, farthest)
+            self._take_back(moved, moved[:far], views, depth, farthest)
         return True
 
     def _take_back(
-        self, moved: Iterable[int], views: Views, depth: DepthMaps, farthest: float
+        self, moved: list[int], far: list[int], views: Views, depth: DepthMaps, farthest: float
     ) -> None:
-        """Empty the blocks that some views reached, and integrate what the others saw there."""
+        """Empty the blocks that some views reached, and integrate what the others saw there.
+
+        Those of them that moved `far` take the surface of thinned-out views with them.
+        """
         emptied = np.zeros(len(self.volume.voxels), np.bool_)
         for index in moved:
             emptied[self._integrated.pop(index).blocks] = True
+        for index in self._inherited.keys() & far:
+            emptied[self._inherited.pop(index)] = True
         self.volume.voxels[emptied] = 0
         self.mesh.changed(np.flatnonzero(emptied))
         for row, index in enumerate(views.index.tolist()):
@@ -199,3 +218,9 @@ def _usable(views: Views, depth: DepthMaps, row: int, farthest: float) -> Map:
 
 def _some(depth: DepthMaps, row: int) -> Map:
     return depth.depth[row, ::EVERY, ::EVERY]
+
+
+def _typical(depth: Map, farthest: float) -> float:
+    """Return the median of the depths that are integrated; `farthest` if there are none."""
+    near = depth[depth <= farthest]
+    return float(np.median(near)) if near.size else farthest

@@ -78,7 +78,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Hashed blocks of voxels on the CPU."""
 
-    version: ClassVar[int] = 6
+    version: ClassVar[int] = 7
 
     @classmethod
     def compile_kernels(cls) -> None:

@@ -5,6 +5,7 @@ import dataclasses
 import numpy as np
 import pytest
 from scipy.spatial import cKDTree
+from scipy.spatial.transform import Rotation
 
 from pipeline.contract import Context, DepthMaps, Points, Views, Warn
 from pipeline.contract.stage import find, options_of, ports
@@ -373,3 +374,43 @@ def test_small_corrections_wait_while_the_place_is_late(views: Views, depth: np.
     assert changes(0.6, 0.0)
     first = stage.process(views=growing, depth=DepthMaps(depth=depth))
     assert changes(2.0, 2.0)
+
+
+def grown_surface(depth: np.ndarray, voxel: float, *states: Views) -> np.ndarray:
+    """Return the surface after some states, whose `index` counts the maps."""
+    stage = tsdf.Model(tsdf.Config(max_depth=100, voxel=voxel))
+    stage.open(Context())
+    growing = (dataclasses.replace(one, growing=True, incremental=True) for one in states)
+    return [stage.process(one, DepthMaps(depth=depth[one.index])) for one in growing][-1].xyz
+
+
+@pytest.mark.parametrize(("turn_rad", "zoom"), [(0.05, 1.0), (0.0, 1.1)])
+def test_a_surface_follows_rotations_and_focal_lengths_in_any_unit(
+    views: Views, depth: np.ndarray, turn_rad: float, zoom: float
+) -> None:
+    poses, depth = views.T_world_camera[:3].copy(), 20 * depth
+    poses[:, :3, 3] *= 20
+    first = dataclasses.replace(select_views(views, range(3)), index=np.arange(3))
+    first = dataclasses.replace(first, T_world_camera=poses.copy())
+    poses[:, :3, :3] @= Rotation.from_rotvec([turn_rad, 0, 0]).as_matrix()
+    intrinsics = first.intrinsics @ np.diag([zoom, zoom, 1])
+    second = dataclasses.replace(first, T_world_camera=poses, intrinsics=intrinsics)
+    followed, at_once = grown_surface(depth, 1, first, second), grown_surface(depth, 1, second)
+    assert cloud_score(followed, at_once, 0.1).f > 0.99
+
+
+def test_the_surface_of_thinned_views_does_not_stay_behind_when_a_loop_is_closed(
+    views: Views, depth: np.ndarray
+) -> None:
+    """The last three views turn in a room above, and the middle one is thinned out."""
+    rows = [0, 2, 4, 6, 0, 0, 0]
+    poses = views.T_world_camera[rows]
+    poses[4:, :3, :3] @= Rotation.from_rotvec(np.outer([0, 0.9, 1.8], [0, 1, 0])).as_matrix()
+    poses[4:, 1, 3] += 20
+    way = dataclasses.replace(select_views(views, rows), index=np.arange(7), T_world_camera=poses)
+    thinned = select_views(way, [0, 1, 2, 3, 4, 6])
+    shift = np.zeros((6, 4, 4))
+    shift[4:, :3, 3] = 0.5
+    closed = dataclasses.replace(thinned, T_world_camera=thinned.T_world_camera + shift)
+    grown = grown_surface(depth[rows], 0.05, way, thinned, closed)
+    assert cloud_score(grown, grown_surface(depth[rows], 0.05, closed), 0.05).precision > 0.99
