@@ -55,7 +55,7 @@ class Config(PhotometricOptions):
 class Model(Stage[Config]):
     """Compares each view with its neighbors."""
 
-    version: ClassVar[int] = 14
+    version: ClassVar[int] = 15
 
     @classmethod
     def compile_kernels(cls) -> None:

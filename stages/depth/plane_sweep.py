@@ -40,7 +40,7 @@ class Config(Options):
 class Model(Stage[Config]):
     """Sweeps planes through each view's neighbors."""
 
-    version: ClassVar[int] = 7
+    version: ClassVar[int] = 8
 
     @classmethod
     def compile_kernels(cls) -> None:
