@@ -27,7 +27,8 @@ TRAILER = 64
 """Maximum number of bytes that cameras append after the end marker."""
 ZEROS = bytes(32)
 PADDING = 10
-"""Maximum number of stray bytes before a restart marker in a video: webcams leave up to 9."""
+"""Maximum number of stray bytes before a marker in a video: webcams leave up to 9."""
+JFIF, SCAN = 0xE0, 0xDA
 RESTART = re.compile(rb"\xff[\xd0-\xd7]")
 SEQUENTIAL, WHOLE_SCAN = {0xC0, 0xC1}, b"\x00\x3f\x00"
 """Markers of sequential images, and the only parameters that their scans can have."""
@@ -50,14 +51,16 @@ def motion_jpeg_damage(data: bytes) -> str:
     FFmpeg misses most damage (measured: with 50 bytes zeroed, it rejects 2 of 51 pictures, and
     libjpeg-turbo 50). Decoding at 1/8 size takes a third of FFmpeg's time.
 
-    Some webcams leave stray bytes before restart markers. From there on, only missing data is
-    noticed.
+    Some webcams leave stray bytes before markers. After those before a restart marker, only missing
+    data is noticed.
     """
+    data = _with_plain_header(data)
     try:
         decode_jpeg(data, gray=True, min_height=1, min_width=1, min_factor=8)
     except ValueError as error:
-        extra = re.search(r"(\d+) extraneous bytes before marker 0xd[0-7]", str(error))
-        if not (extra and int(extra[1]) <= PADDING and _has_all_restarts(data)):
+        extra = re.search(r"(\d+) extraneous bytes before marker 0xd([0-79])", str(error))
+        few = extra is not None and int(extra[1]) <= PADDING
+        if not (extra and few and (extra[2] == "9" or _has_all_restarts(data))):
             return str(error)
     return ""
 
@@ -73,15 +76,18 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
         ValueError: The data is truncated or damaged; the message says which.
     """
     data = _with_whole_scan(data)
+    if ZEROS in data and _is_overwritten(data + END):
+        # At the end, they are padding if the image is complete without them.
+        data = data.rstrip(b"\0").removesuffix(END).rstrip(b"\0") + bytes(PADDING) + END
+        if _is_overwritten(data):
+            raise ValueError("it is damaged (a stretch of it is overwritten with zeros)")
     ended, space = data + END, "GRAY" if gray else "RGB"
-    if ZEROS in data and _is_overwritten(ended):
-        raise ValueError("it is damaged (a stretch of it is overwritten with zeros)")
     try:
         image = simplejpeg.decode_jpeg(ended, space, **scale)
     except ValueError as error:
         why = str(error)
         extra = re.search(r"(\d+) extraneous bytes before marker 0xd9", why)
-        if not extra or not _padding_before_end(data, int(extra[1])):
+        if not extra or not _padding_before_end(ended, int(extra[1])):
             cut = "premature end" in why.lower() and END not in data[-TRAILER:]
             raise ValueError("it is cut off" if cut else f"it is damaged ({why})") from None
         image = simplejpeg.decode_jpeg(ended, space, strict=False, **scale)
@@ -99,16 +105,31 @@ def _header(data: bytes) -> Iterator[tuple[int, bytes, int]]:
         marker, start = data[position + 1], position + 4
         position += 2 + int.from_bytes(data[position + 2 : start])
         yield marker, data[start:position], position
-        if marker == 0xDA:
+        if marker == SCAN:
             return
+
+
+def _with_plain_header(data: bytes) -> bytes:
+    """Return a JPEG without stray bytes between the segments of its header, and without JFIF's.
+
+    libjpeg reports both these bytes and an unknown version of JFIF, and then stops checking.
+    """
+    position, parts = 2, [data[:2]]
+    while 0 <= (start := data.find(b"\xff", position, position + PADDING + 1)) < len(data) - 4:
+        if data[start + 1] == SCAN:
+            return b"".join([*parts, data[start:]])
+        position = start + 2 + int.from_bytes(data[start + 2 : start + 4])
+        if data[start + 1] != JFIF:
+            parts.append(data[start:position])
+    return data
 
 
 def _with_whole_scan(data: bytes) -> bytes:
     """Return a sequential JPEG with valid scan parameters: others are ignored, but reported."""
     ends = {marker: end for marker, _, end in _header(data)}
-    if not (ends.keys() & SEQUENTIAL and ends.get(0xDA, len(data)) < len(data)):
+    if not (ends.keys() & SEQUENTIAL and ends.get(SCAN, len(data)) < len(data)):
         return data
-    scan = ends[0xDA]
+    scan = ends[SCAN]
     if data[scan - 3 : scan] == WHOLE_SCAN:
         return data
     return data[: scan - 3] + WHOLE_SCAN + data[scan:]
@@ -117,14 +138,14 @@ def _with_whole_scan(data: bytes) -> bytes:
 def _has_all_restarts(data: bytes) -> bool:
     """Return whether the restart markers of a JPEG are complete and in order, up to its end."""
     header = {marker: (segment, end) for marker, segment, end in _header(data)}
-    if not header.keys() >= {0xC0, 0xDD, 0xDA} or (end := data.find(END, header[0xDA][1])) < 0:
+    if not header.keys() >= {0xC0, 0xDD, SCAN} or (end := data.find(END, header[SCAN][1])) < 0:
         return False
     frame, interval = header[0xC0][0], int.from_bytes(header[0xDD][0])
     height, width = int.from_bytes(frame[1:3]), int.from_bytes(frame[3:5])
     # The first component has the most samples.
     across, down = (8 * side for side in divmod(frame[7], 16)) if frame[5] > 1 else (8, 8)
     count = math.ceil(math.ceil(width / across) * math.ceil(height / down) / max(interval, 1)) - 1
-    found = [marker[1] - 0xD0 for marker in RESTART.findall(data, header[0xDA][1], end)]
+    found = [marker[1] - 0xD0 for marker in RESTART.findall(data, header[SCAN][1], end)]
     return found == [n % 8 for n in range(count)]
 
 
@@ -140,7 +161,7 @@ def _is_overwritten(data: bytes) -> bool:
             if tables[1]:
                 return False
             tables = tables[17 + sum(tables[1:17]) :]
-        if marker == 0xDA:
+        if marker == SCAN:
             return 0 <= data.find(ZEROS, position) < data.find(END, position)
     return False
 

@@ -37,6 +37,8 @@ nominal duration, where a frame has no timestamp."""
 LONG_STEP_NS = 500_000_000
 """Nominal frame duration from which half of it is enough for that, after another such frame: jitter
 is then far shorter, and the frame rate of a slow camera is often a guess."""
+STUCK = 5
+"""Number of repetitions of a timestamp from which the arrival times count."""
 SET_NS = 2_000_000_000
 """Smallest step of the wall clock that is noticed, ns."""
 
@@ -93,6 +95,9 @@ class CameraClock:
         self._fresh = True
         self._unstamped = False
         """Whether the last frame had no timestamp."""
+        self._said_ns: int | None = None
+        self._repeats = 0
+        """How often the camera has repeated its last timestamp."""
         self._settled_ns = 0
         """Arrival time up to which the present connection is new; see `SETTLE_NS`."""
         self._dated = False
@@ -146,6 +151,8 @@ class CameraClock:
         """
         last, waited = self._last_ns, max(0, arrived_ns - self._arrived_ns)
         fresh, self._fresh = self._fresh, False
+        self._repeats = self._repeats + 1 if said_ns == self._said_ns else 0
+        self._said_ns = said_ns
         slow = self.step_ns >= LONG_STEP_NS
         if last is None:
             out, self._first_ns = 0, arrived_ns
@@ -170,6 +177,8 @@ class CameraClock:
                 self._offset_ns = None
             if out <= last:
                 out = last + max(1, min(self.step_ns // 4, max(latest - last, LEAST_STEP_NS)))
+            if self._repeats >= STUCK and not self.by_arrival:
+                out = max(out, self.time_ns(arrived_ns))
         if said_ns is not None and self._offset_ns is None:
             self._offset_ns = out - said_ns
             self._window_ns, self._least_delay_ns, self._correction_ns = arrived_ns, None, 0

@@ -67,6 +67,12 @@ class CameraReader(LiveReader[Received]):
         size = "x".join(map(str, self._converter.coded.size))
         if options.usb_size not in (None, size) and stream.container != "rtsp":
             warn(f"it gives pictures of {size}, not of decode.usb_size = {options.usb_size}")
+        frame = first.picture.frame
+        if stream.container != "rtsp" and frame and frame.format.name.startswith("gray16"):
+            warn(
+                "it gives 16-bit gray pictures, as depth and thermal sensors do, and these may be "
+                "almost black; a color sensor beside it is another /dev/video device"
+            )
         if options.usb_fps and stream.fps and abs(stream.fps / options.usb_fps - 1) > OTHER_RATE:
             warn(
                 f"it gives {stream.fps:.3g} pictures a second, not decode.usb_fps = "

@@ -17,6 +17,9 @@ NOT_BLOCKING = "+4"
 """FFmpeg's AVFMT_FLAG_NONBLOCK, which has no name among its options. Otherwise, a read would block
 forever when a camera stops sending, and its device could not be closed."""
 
+FORMATS = {"mjpg": "mjpeg", "yuyv": "yuyv422"}
+"""FFmpeg's names for the formats that `v4l2-ctl` lists most often."""
+
 OTHERS = "`ls /dev/video*` lists the cameras of this machine"
 RIGHTS = Trouble(
     "this user may not read it",
@@ -36,7 +39,8 @@ MEANINGS = {
     # Many cameras have a second device, which only describes the pictures of the first.
     errno.ENOTTY: Trouble("it gives no pictures", f"try the one before it; {OTHERS}"),
     errno.EINVAL: Trouble(
-        "it does not offer such pictures", "change decode.usb_size, usb_fps or usb_format"
+        "it does not offer such pictures, or none that FFmpeg reads",
+        "change decode.usb_size, usb_fps or usb_format",
     ),
     # Documentation of the kernel, "Generic Error Codes" of Video4Linux.
     errno.ENOSPC: Trouble(
@@ -67,7 +71,7 @@ class UsbCamera:
         asked = {
             "video_size": options.usb_size,
             "framerate": options.usb_fps,
-            "input_format": options.usb_format,
+            "input_format": FORMATS.get(options.usb_format or "", options.usb_format),
         }
         return {name: str(value) for name, value in asked.items() if value is not None}
 

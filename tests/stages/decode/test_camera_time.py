@@ -320,3 +320,10 @@ def test_a_wall_clock_that_is_set_back_is_reported(
             assert len(list(islice(frames, 60))) == 60, "the connection stays"
     (warning,) = reported.warnings
     assert "the clock of this machine was set back by 3600 s" in warning
+
+
+def test_frames_whose_timestamps_stand_still_are_timed_by_their_arrival() -> None:
+    clock = CameraClock(STEP)
+    times = [clock.place(0, 2 * n * STEP) for n in range(200)]
+    assert np.diff(times).min() > 0
+    np.testing.assert_allclose(times[10:], 2 * STEP * np.arange(10, 200), atol=STEP)

@@ -258,3 +258,18 @@ def test_harmless_habits_of_cameras_are_no_damage() -> None:
     lost = padded.index(b"\xff\xd4", scan)
     assert motion_jpeg_damage(padded[: lost - 20] + padded[lost + 20 :])
     assert motion_jpeg_damage(padded[:-100])
+
+
+def test_padding_and_stray_bytes_of_webcams_are_no_damage() -> None:
+    data = jpeg(np.random.default_rng(0).integers(0, 255, (96, 160, 3), np.uint8))
+    scan, body, end = data.index(b"\xff\xda"), data[:-2], data[-2:]
+    for habit in (
+        lambda body: body + bytes(range(1, 10)) + end,
+        lambda body: body + bytes(200) + end,
+        lambda body: body + bytes(200),
+        lambda body: body + bytes(20),
+        lambda body: body[:scan] + b"\0\1" + body[scan:] + end,
+        lambda body: body[:11] + b"\2\1" + body[13:] + end,
+    ):
+        assert not motion_jpeg_damage(habit(body))
+        assert motion_jpeg_damage(habit(body[:-300]))

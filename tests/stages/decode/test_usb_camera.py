@@ -48,6 +48,7 @@ def test_what_is_asked_of_the_camera() -> None:
     asked = {"video_size": "1280x720", "framerate": "29.97", "input_format": "mjpeg"}
     assert UsbCamera("/dev/video0", config).asked == asked
     assert UsbCamera("/dev/video0", Config()).asked == {}
+    assert UsbCamera("/dev/video0", Config(usb_format="mjpg")).asked == {"input_format": "mjpeg"}
     for wrong in ("720p", "0x0", "640x480,x=1"):
         with pytest.raises(ValueError, match="usb_size"):
             Config(usb_size=wrong)
