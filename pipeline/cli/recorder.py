@@ -187,8 +187,10 @@ class Recorder:
             return now >= self._retry_at
         clip_at, refused_at = self._current.clip_at, self._refused_at
         silent = clip_at < max(now - RECENT_S, refused_at + RECENT_S)
-        if silent and now - max(clip_at, refused_at, self._began_at) < RETRY_LONGEST_S:
-            # During an outage, the current part is the first to reconnect. But it may also hang.
+        may_hang = now - max(clip_at, refused_at, self._began_at) >= RETRY_LONGEST_S
+        if silent and (self._one_connection or not may_hang):
+            # During an outage, the current part is the first to reconnect. Only a second
+            # connection can show that it hangs instead.
             return False
         split = self._schedule.split
         if split.seconds is not None:
@@ -299,11 +301,12 @@ class Recorder:
         elif part.disk_full:
             return
         elif code == UsageError.exit_code:
-            if self._current is None:
+            if not self._running:
                 raise UsageError(why)
-            # Such as a file of weights that was removed.
+            # Such as a file of weights that was removed. Raising it would end the other parts.
             self._back_off()
-            self._warn_once(f"the next part cannot begin ({why}), so this one goes on")
+            then = "; it is tried again" if self._current is None else ", so this one goes on"
+            self._warn_once(f"the next part cannot begin ({why}){then}")
         elif self._current is not None:
             # It may be an outage, unless frames have come between two refusals.
             self._waits_in_line = -math.inf < self._refused_at + RECENT_S < self._current.clip_at

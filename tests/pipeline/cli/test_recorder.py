@@ -458,3 +458,32 @@ def test_the_workers_of_a_failed_part_end_with_it(
     late.unlink(missing_ok=True)
     time.sleep(1.5)
     assert not late.exists()
+
+
+def test_the_part_of_a_usb_camera_goes_on_while_it_is_unplugged(stage) -> None:
+    yard = stage(one_connection=True)
+    (first,) = yard.after(0)
+    first.started_ns, first.clip_at = 1, yard.clock.now
+    yard.after(0)
+    assert len(yard.after(4000)) == 1
+    first.clip_at = yard.clock.now
+    assert len(yard.after(1)) == 2
+
+
+def test_a_part_is_finished_although_the_next_one_finds_its_options_invalid(stage) -> None:
+    yard = stage(one_connection=True)
+    (first,) = yard.after(0)
+    first.started_ns = 1
+    yard.after(0)
+    second = yard.after(3600)[-1]
+    second.ready = True
+    yard.after(0)
+    first.closed = True
+    yard.after(0)
+    second.fail(2, "there is no file of weights")
+    yard.after(0)
+    assert "no file of weights" in yard.said[-1]
+    first.code = 0
+    yard.after(60)[-1].fail(2, "there is no file of weights")
+    with pytest.raises(UsageError, match="weights"):
+        yard.after(0)
