@@ -41,6 +41,7 @@ from pipeline.contract import (
     Tracks,
     Views,
 )
+from pipeline.contract.places import ARCHIVE_NEEDS
 from pipeline.contract.stage import Ports, find, ports
 from pipeline.errors import UsageError
 
@@ -175,7 +176,7 @@ def wire(choices: tuple[Choice, ...]) -> Chain:
     """Find the models and connect them by their inputs and outputs.
 
     Raises:
-        UsageError: Decode or sample is missing, or there would be no output.
+        UsageError: Decode or sample is missing, or an exporter that earlier places need.
     """
     for step in HEAD:
         if step not in [choice.step for choice in choices]:
@@ -201,6 +202,14 @@ def wire(choices: tuple[Choice, ...]) -> Chain:
             continue
         links.append(link)
         made.update(link.ports.makes)
+    missing = sorted(set(ARCHIVE_NEEDS) - {link.name for link in links})
+    for link in links:
+        if link.stage.archives and missing:
+            needed, archive = (name.replace("/", ".") for name in (missing[0], link.name))
+            raise UsageError(
+                f"without {needed}, the earlier parts of a growing place would be lost; set "
+                f"{needed}=on, or {archive}=off if only the last part is wanted"
+            )
     return Chain(tuple(links), left_out)
 
 

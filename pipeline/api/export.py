@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pipeline.chain import NAMES, STREAM_LEVEL, Choice
-from pipeline.contract import Artifact, Context, Event, Loss, Message, Places
+from pipeline.chain import NAMES, PARTS, STREAM_LEVEL, Choice
+from pipeline.contract import Artifact, Context, Event, Loss, Message, Places, Warn
 from pipeline.contract.places import context_of_place
 from pipeline.contract.stage import Ports, find, ports
 from pipeline.errors import PartNotMade, UsageError
@@ -73,6 +73,8 @@ def _write(
     model = find(choice.step, choice.model)
     wiring = ports(model)
     arguments = _arguments(folder, choice, wiring, given)
+    if folder.has_dropped and set(wiring.reads) & PARTS.keys():
+        report(Warn(text=f"export.{choice.model} shows only the last stretch of this long way"))
     written: dict[str, str] = {}
 
     def hear(event: Event) -> None:
@@ -137,10 +139,13 @@ def _arguments(
     names = " and ".join(NAMES.get(kind, kind.__name__.lower()) for kind in lacking)
     for name, entry in folder.entries.items():
         step, _, model = name.partition("/")
-        if entry.state == "made" and set(lacking) & set(STREAM_LEVEL) & set(
-            ports(find(step, model)).makes
-        ):
-            raise PartNotMade(f"export.{choice.model} needs the {names}, and {name} found none")
+        if entry.state not in ("made", "not made"):
+            continue
+        if set(lacking) & set(STREAM_LEVEL) & set(ports(find(step, model)).makes):
+            why = f": {entry.meter.losses[-1].why}" if entry.meter.losses else ""
+            raise PartNotMade(
+                f"export.{choice.model} needs the {names}, and {name} found none{why}"
+            )
     advice = folder.advice(f"export.{choice.model}=on")
     raise UsageError(
         f"export.{choice.model} needs the {names}, which {folder.path} has not saved; {advice}"

@@ -21,6 +21,7 @@ from pipeline.contract.stage import Context
 from pipeline.contract.wall_clock import FACTS
 
 __all__ = [
+    "ARCHIVE_NEEDS",
     "DROPPED",
     "EARLIER",
     "JOINED",
@@ -60,6 +61,8 @@ SURFACE_FILES = "points.ply", "mesh.ply", "objects.json"
 SPLAT_FILES = "splats.ply", "splats.spz", "splats.splat", "splats.compressed.ply", "splats.glb"
 """Files of the surface and of the splats that are written while a place grows."""
 
+ARCHIVE_NEEDS = ("export/transforms", "export/trajectory")
+"""Exporters by whose files earlier places are recognized and joined."""
 DROPPED = "dropped_keyframes_count"
 """Metric of the step `keyframe`: number of old keyframes that its last message no longer holds."""
 

@@ -137,6 +137,8 @@ class Stage(Generic[C]):
     """Whether it takes a place that still grows; the stages before then pass on what they have."""
     archives: ClassVar[bool] = False
     """Whether it keeps earlier states of a growing place; it is left out where none grows."""
+    refers_to: ClassVar[tuple[str, ...]] = ()
+    """Names of exporters whose files it names or copies; a change of their options outdates it."""
     needs_given: ClassVar[str] = ""
     """What must come with the images of the source, such as `poses`; a camera is then refused."""
 

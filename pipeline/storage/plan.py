@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes, Loss
-from pipeline.contract.places import DROPPED, JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
+from pipeline.contract.places import JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
@@ -111,6 +111,10 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
         learned = [identity_of(weights) for weights in link.stage(link.choice.options).weights]
         if learned:
             identity.append(learned)
+        # What a camera has left cannot be made again, so it stays as it was written.
+        if link.stage.refers_to and not (link.stage.archives and chain.head[0].stage.live):
+            others = (one.choice for one in chain.links if one.name in link.stage.refers_to)
+            identity.append({one.name: one.options.model_dump(mode="json") for one in others})
         if Keyframes in link.ports.makes and grows:
             identity.append(["grows", GROWING_VERSION])
         key = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
@@ -226,7 +230,7 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
             ended = any(name.startswith("decode/") for name in folder.entries)
             own = f"these options are not its own (--config {folder.path / 'config.yaml'})"
             why = own if ended else "it was interrupted while it was recording"
-    elif any(_has_dropped(folder) or (entry and entry.artifacts) for entry in archives):
+    elif any(folder.has_dropped or (entry and entry.artifacts) for entry in archives):
         why = "these options would remove the places that the camera has left"
     else:
         return
@@ -236,17 +240,12 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
     )
 
 
-def _has_dropped(folder: RunFolder) -> bool:
-    """Return whether the saved keyframes are only the last stretch of a long way."""
-    return any(entry.meter.metrics.get(DROPPED) for entry in folder.entries.values())
-
-
 def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
     """Remove the reconstruction of a long way if its earlier stretches must be made again.
 
     Saved messages hold only the last stretch.
     """
-    if not _has_dropped(folder):
+    if not folder.has_dropped:
         return
     if all(folder.done(p.name, p.key) for p in planned_stages if p.link.stage.archives):
         return

@@ -42,7 +42,7 @@ from pipeline.atomic import (
     write_text,
 )
 from pipeline.contract import Message, Places, messages
-from pipeline.contract.places import JOINED, PLACES, run_of_place
+from pipeline.contract.places import DROPPED, JOINED, PLACES, run_of_place
 from pipeline.contract.recording import newest_part
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
@@ -269,6 +269,11 @@ class RunFolder:
     def busy(self) -> bool:
         """Whether a process is currently using the folder."""
         return is_locked(self._state / "lock")
+
+    @property
+    def has_dropped(self) -> bool:
+        """Whether the saved keyframes are only the last stretch of a long way."""
+        return any(entry.meter.metrics.get(DROPPED) for entry in self.entries.values())
 
     def advice(self, option: str) -> str:
         """Return how to get a result that needs the source again, with an option that makes it."""

@@ -21,6 +21,7 @@ from pydantic import Field
 from pipeline.atomic import disk_errors, link_or_copy, remove_folder, replacing, replacing_folder
 from pipeline.contract import Artifact, Context, Options, Points, Stage, Views
 from pipeline.contract.places import (
+    ARCHIVE_NEEDS,
     EARLIER,
     JOINED,
     PLACES,
@@ -70,6 +71,7 @@ class Model(Stage[Config]):
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
     archives: ClassVar[bool] = True
+    refers_to = (*ARCHIVE_NEEDS, "export/points", "export/mesh", "export/colmap")
 
     def open(self, context: Context) -> None:
         """Start with the folders that there are."""
@@ -124,7 +126,7 @@ class Model(Stage[Config]):
         if not self._finished and (last := _stretches([folder]).get(folder)):
             self.warn(
                 f"no place was finished; the run folder holds {_span([last])} as it had grown "
-                "then, without the final checks"
+                "then, which has not passed the final checks and may be wrong"
             )
         self._join_unfinished(folder)
         paths = [other.relative_to(folder).as_posix() for other in earlier_places(folder)]
@@ -145,7 +147,8 @@ class Model(Stage[Config]):
         self._finished, content = self._closed(self._finished)
         with publish_folder(self, JOINED, WHOLE_WAY) as folder:
             write_joined(self._finished, folder)
-        self.warn(f"the finished place shows only {_span([last])}; {JOINED}/ {content}")
+        name = ((self.context.folder or root) / JOINED).relative_to(root).as_posix()
+        self.warn(f"the finished place shows only {_span([last])}; {name}/ {content}")
 
     def _join_unfinished(self, root: Path) -> None:
         """Merge other ways that show the same place, and write each beside its last stretch."""

@@ -71,7 +71,7 @@ class Model(Stage[Config]):
         self._spool = Spool(self._scratch, "rows", context.folder / FILE)
         self._newest: dict[str, Any] | None = None
         """Last row, held back until the next clip provides its motion."""
-        self._keyframes: set[int] = set()
+        self._keyframes: Array = np.zeros(0, np.int64)
         self._last_ns = -1
         artifact = Artifact(path=FILE, kind="frame table")
         self._writer = BackgroundWriter(context, artifact, self.config.every_s)
@@ -84,7 +84,9 @@ class Model(Stage[Config]):
     ) -> None:
         """Add the frames of a clip that no earlier clip contained, or the selected keyframes."""
         if keyframes is not None:
-            self._keyframes = set(keyframes.index.tolist())
+            # Those before the first were dropped from a long way, and are in an earlier stretch.
+            dropped = self._keyframes[self._keyframes < keyframes.index[:1].max(initial=0)]
+            self._keyframes = np.concatenate([dropped, keyframes.index])
         if frames is None:
             return
         motion_px = _median_px(motion)
@@ -123,7 +125,7 @@ class Model(Stage[Config]):
         return {
             "spool": self._spool.length,
             "newest": self._newest,
-            "keyframes": np.array(sorted(self._keyframes), np.int64),
+            "keyframes": self._keyframes,
             "last_ns": self._last_ns,
         }
 
@@ -132,7 +134,7 @@ class Model(Stage[Config]):
         self._writer.wait()
         self._spool.restore(state["spool"])
         self._newest, self._last_ns = state["newest"], state["last_ns"]
-        self._keyframes = set(state["keyframes"].tolist())
+        self._keyframes = state["keyframes"]
 
     def finish(self) -> None:
         """Write the whole table.
@@ -140,7 +142,7 @@ class Model(Stage[Config]):
         Raises:
             PartNotMade: There were only keyframes, as with `reel3d export`.
         """
-        if self._keyframes and self._newest is None and not self._spool.length:
+        if len(self._keyframes) and self._newest is None and not self._spool.length:
             raise PartNotMade(f"{FILE} needs all frames, which only a run has; it is left as it is")
         if self._newest is not None:
             self._put_aside([self._newest])
@@ -149,9 +151,8 @@ class Model(Stage[Config]):
 
     def _prepare(self) -> Write:
         assert self.context.folder is not None, "exporters are opened with a run folder"
-        chosen = np.array(sorted(self._keyframes), np.int64)
         zero_ns = started_at(self.context.folder)
-        return partial(_write, self._spool, self._spool.length, chosen, zero_ns)
+        return partial(_write, self._spool, self._spool.length, self._keyframes, zero_ns)
 
     def close(self) -> None:
         """Close the spool."""

@@ -30,11 +30,13 @@ class Model(Stage[Config]):
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
 
     def process(self, views: Views) -> None:
-        """Write the poses in chronological order.
+        """Write the poses in chronological order, once the place is complete.
 
         Raises:
             PartNotMade: No view has a pose.
         """
+        if views.growing:
+            return
         rows = sorted(finite_views(views), key=lambda k: int(views.pts_ns[k]))
         if not rows:
             raise PartNotMade("kitti/ needs camera poses, and no view has one")

@@ -33,6 +33,7 @@ class Model(Stage[Config]):
     """
 
     scope: ClassVar[Literal["clip", "stream"]] = "stream"
+    refers_to = ("export/colmap", "export/points")
 
     def open(self, context: Context) -> None:
         """Start without output."""

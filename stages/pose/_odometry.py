@@ -14,7 +14,7 @@ import numpy as np
 from pydantic import Field
 
 from pipeline.contract import Array, Context, Keyframes, Views
-from pipeline.errors import later
+from pipeline.errors import PartNotMade, later
 from stages.pose._attempts import GOOD_SHARE, Attempt, MatchedKeyframes, Reconstruction
 from stages.pose._calibration.lenses import has_zoomed
 from stages.pose._calibration.slow_zoom import zooms_slowly
@@ -90,7 +90,7 @@ C = TypeVar("C", bound=OdometryOptions)
 class Odometry(StructureFromMotion[C]):
     """Incremental structure from motion on growing keyframes."""
 
-    version = 50
+    version = 51
     grows: ClassVar[bool] = True
 
     def tracking(self) -> tuple[FrontEnd | None, int, bool]:
@@ -147,13 +147,22 @@ class Odometry(StructureFromMotion[C]):
         self._undistorted = UndistortedKeyframes()
         if gaps := self._coverage.gaps:
             self.lost(f"the place at {gaps}", "its keyframes were dropped before it was made")
+        self._report_unposed(self._coverage.left_out)
         self._grown_places = [
             keyframes.index[np.array(model.reg_image_ids()) - 1] for model in self._models.all
         ]
         views = None if self.config.refine else self._finished(keyframes)
         if views is not None:
             return views
-        return super().process(rectified(keyframes, self._models.readouts))
+        try:
+            return super().process(rectified(keyframes, self._models.readouts))
+        except PartNotMade as error:
+            if not self._coverage.has_dropped:
+                raise
+            start_s, end_s = keyframes.pts_ns[[0, -1]] / 1e9
+            raise PartNotMade(
+                f"in the last stretch, {start_s:.1f}-{end_s:.1f} s: {error}"
+            ) from error
 
     def _warn_without_place(self, keyframes: Keyframes) -> None:
         """Warn while there are many keyframes and no place, as of a camera that pans on a mount."""

@@ -48,8 +48,11 @@ class ReportingStage(ColmapStage[C]):
             if text := left_out(keyframes, keyframes.index[posed]):
                 self.warn(text)
             return
-        for row in np.flatnonzero(~posed & ~named):
-            self.lost(f"image {keyframes.names[row]}", "no pose: too few matches with the others")
+        self._report_unposed([keyframes.names[row] for row in np.flatnonzero(~posed & ~named)])
+
+    def _report_unposed(self, names: list[str]) -> None:
+        for name in names:
+            self.lost(f"image {name}", "no pose: too few matches with the others")
 
     def _views(self, place: Reconstruction) -> Views:
         """Return the posed keyframes of a place, and report how good they are."""

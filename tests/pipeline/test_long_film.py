@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import numpy as np
+import pyarrow.parquet as pq
 import pytest
 
 import pipeline
@@ -46,6 +47,7 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
         frames = np.round(FPS * time_s).astype(np.int64)
         assert np.diff([0, *frames, FRAMES - 1]).max() < 10, "half of a stretch is missing"
         assert trajectory_error(poses, film.T_world_camera[frames]).percent < 0.5
+        assert pq.read_table(out / "frames.parquet")["keyframe"][frames[0]].as_py()
         assert earlier_places(out)
         for place in earlier_places(out):
             cloud, mesh = (read_ply(place / name).xyz for name in ("points.ply", "mesh.ply"))
@@ -59,6 +61,7 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
     assert points[1] < points[0] / 2
     shown = here("view", out / "joined", "--screenshot", tmp_path / "way.png")
     assert shown.returncode == 0, shown.stderr
+    assert "only the last stretch" in here("export", out, "--to", "kitti").stderr
 
 
 @pytest.mark.slow

@@ -24,6 +24,10 @@ class Coverage:
         self._covered_ns: Array = np.zeros(0, np.int64)
         self._gaps: list[str] = []
         self._count = 0
+        self._names: tuple[str, ...] = ()
+        self.left_out: list[str] = []
+        """Names of the images that were dropped without a pose, and are too few for a gap."""
+        self.has_dropped = False
 
     @property
     def gaps(self) -> str:
@@ -35,13 +39,16 @@ class Coverage:
         """Take the keyframes of the next state, and note the gaps among those that were dropped."""
         dropped = self._pts_ns[self._pts_ns < keyframes.pts_ns[0]]
         missing = np.flatnonzero(~np.isin(dropped, self._covered_ns))
-        for gap in np.split(dropped[missing] / 1e9, np.flatnonzero(np.diff(missing) > 1) + 1):
+        for gap in np.split(missing, np.flatnonzero(np.diff(missing) > 1) + 1):
             if len(gap) >= FEWEST:
-                self._add(gap[0], gap[-1])
+                self._add(dropped[gap[0]] / 1e9, dropped[gap[-1]] / 1e9)
+            elif self._names:
+                self.left_out += [self._names[row] for row in gap]
+        self.has_dropped |= len(dropped) > 0
         if len(dropped) == len(self._pts_ns) >= FEWEST:
             # The poses were so far behind that the states in between were replaced.
             self._add(dropped[-1] / 1e9, keyframes.pts_ns[0] / 1e9)
-        self._pts_ns = keyframes.pts_ns.copy()
+        self._pts_ns, self._names = keyframes.pts_ns.copy(), keyframes.names
         self._covered_ns = np.intersect1d(self._covered_ns, self._pts_ns)
 
     def cover(self, pts_ns: Array) -> None:
@@ -54,11 +61,14 @@ class Coverage:
 
     def snapshot(self) -> list[Any]:
         """Return the state as plain data."""
-        return [self._pts_ns, self._covered_ns, self._gaps, self._count]
+        images = [list(self._names), self.left_out, self.has_dropped]
+        return [self._pts_ns, self._covered_ns, self._gaps, self._count, *images]
 
     def restore(self, state: list[Any]) -> None:
         """Continue from a snapshot."""
-        self._pts_ns, self._covered_ns, self._gaps, self._count = state
+        self._pts_ns, self._covered_ns, self._gaps, self._count = state[:4]
+        names, self.left_out, self.has_dropped = state[4:]
+        self._names = tuple(names)
 
     def _add(self, start_s: float, end_s: float) -> None:
         self._count += 1

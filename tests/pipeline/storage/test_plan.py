@@ -7,7 +7,7 @@ import pytest
 from pipeline.chain import wire
 from pipeline.config import load
 from pipeline.contract.places import DROPPED
-from pipeline.errors import NotResumable
+from pipeline.errors import NotResumable, UsageError
 from pipeline.storage.plan import PlannedStage, growth_keys, plan, stream_keys
 from pipeline.storage.run_folder import Entry, RunFolder
 
@@ -126,3 +126,22 @@ def test_saved_keyframes_are_reconstructed_although_an_export_had_not_ended(
     del recording.entries["keyframe/parallax"]
     with pytest.raises(NotResumable, match="keyframe/parallax, which is missing"):
         plan_of_camera(recording)
+
+
+@pytest.mark.parametrize("option", ["export.colmap=off", "export.colmap.image_format=png"])
+@pytest.mark.parametrize("uri", ["film.mp4", "rtsp://camera/live"])
+def test_exports_follow_the_files_that_they_refer_to(tmp_path: Path, option: str, uri: str) -> None:
+    def keys(*options: str) -> set[tuple[str, str]]:
+        config = load(overrides=["pose.model=odometry", *options], uri=uri)
+        return {(p.name, p.key) for p in plan(wire(config.choices), RunFolder(tmp_path), "", 0)}
+
+    outdated = {name.removeprefix("export/") for name, _ in keys() - keys(option)}
+    assert outdated == {"colmap", "transforms", *(["earlier_places"] if uri == "film.mp4" else [])}
+
+
+@pytest.mark.parametrize("name", ["transforms", "trajectory"])
+def test_earlier_places_are_not_lost_for_lack_of_an_export(name: str) -> None:
+    options = ["pose.model=odometry", f"export.{name}=off"]
+    with pytest.raises(UsageError, match=f"set export.{name}=on, or export.earlier_places=off"):
+        wire(load(overrides=options, uri="film.mp4").choices)
+    wire(load(overrides=[*options, "export.earlier_places=off"], uri="film.mp4").choices)

@@ -185,6 +185,16 @@ def test_keyframes_that_never_arrive_are_a_gap(keyframes: Keyframes, first: int)
     assert coverage.gaps == (f"{start_s:.1f}-{end_s:.1f} s" if first > 9 else "")
 
 
+def test_a_dropped_image_without_a_pose_is_named(keyframes: Keyframes) -> None:
+    named = replace(keyframes, names=tuple(f"{n}.png" for n in range(VIEWS)))
+    before, coverage = Coverage(), Coverage()
+    before.update(named)
+    before.cover(np.delete(named.pts_ns, [3, 12]))
+    coverage.restore(before.snapshot())
+    coverage.update(select(named, named.index >= 8))
+    assert (coverage.left_out, coverage.gaps) == (["3.png"], "")
+
+
 @pytest.mark.slow
 def test_a_wrong_beginning_is_mapped_again(
     film: Truth, keyframes: Keyframes, monkeypatch: pytest.MonkeyPatch
