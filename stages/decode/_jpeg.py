@@ -18,7 +18,7 @@ from pipeline.errors import later
 
 simplejpeg = later("simplejpeg")
 
-__all__ = ["decode_jpeg", "motion_jpeg_damage"]
+__all__ = ["MotionJpegCheck", "decode_jpeg"]
 
 Floats = npt.NDArray[np.float32]
 
@@ -28,6 +28,9 @@ TRAILER = 64
 ZEROS = bytes(32)
 PADDING = 10
 """Maximum number of stray bytes before a marker in a video: webcams leave up to 9."""
+USUAL = 10
+"""Number of intact pictures with such bytes at their end from which they are usual for a camera.
+Checking the colors takes 20 times as long as the rest."""
 JFIF, SCAN = 0xE0, 0xDA
 RESTART = re.compile(rb"\xff[\xd0-\xd7]")
 SEQUENTIAL, WHOLE_SCAN = {0xC0, 0xC1}, b"\x00\x3f\x00"
@@ -45,24 +48,39 @@ LUMA_CHROMA = np.array(
 """RGB to Y, Cb, Cr (JFIF 1.02)."""
 
 
-def motion_jpeg_damage(data: bytes) -> str:
-    """Return the damage of a picture in a Motion JPEG video; empty if it is intact.
+class MotionJpegCheck:
+    """Finds the damaged pictures of a Motion JPEG video.
 
     FFmpeg misses most damage (measured: with 50 bytes zeroed, it rejects 2 of 51 pictures, and
     libjpeg-turbo 50). Decoding at 1/8 size takes a third of FFmpeg's time.
 
     Some webcams leave stray bytes before markers. After those before a restart marker, only missing
-    data is noticed.
+    data is noticed. Damage can also leave a few before the end marker; there, the colors decide.
     """
-    data = _with_plain_header(data)
-    try:
-        decode_jpeg(data, gray=True, min_height=1, min_width=1, min_factor=8)
-    except ValueError as error:
-        extra = re.search(r"(\d+) extraneous bytes before marker 0xd([0-79])", str(error))
-        few = extra is not None and int(extra[1]) <= PADDING
-        if not (extra and few and (extra[2] == "9" or _has_all_restarts(data))):
-            return str(error)
-    return ""
+
+    def __init__(self) -> None:
+        self._harmless = 0
+        """Number of pictures with stray bytes at their end, and intact colors."""
+
+    def damage(self, data: bytes) -> str:
+        """Return the damage of a picture; empty if it is intact."""
+        data = _with_plain_header(data)
+        try:
+            decode_jpeg(data, gray=True, min_height=1, min_width=1, min_factor=8)
+        except ValueError as error:
+            extra = re.search(r"(\d+) extraneous bytes before marker 0xd([0-79])", str(error))
+            if not extra or int(extra[1]) > PADDING:
+                return str(error)
+            is_intact = self._has_intact_colors if extra[2] == "9" else _has_all_restarts
+            return "" if is_intact(data) else str(error)
+        return ""
+
+    def _has_intact_colors(self, data: bytes) -> bool:
+        if self._harmless < USUAL:
+            if _is_shifted(simplejpeg.decode_jpeg(data + END, strict=False), data):
+                return False
+            self._harmless += 1
+        return True
 
 
 def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray[np.uint8]:
@@ -91,10 +109,8 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
             cut = "premature end" in why.lower() and END not in data[-TRAILER:]
             raise ValueError("it is cut off" if cut else f"it is damaged ({why})") from None
         image = simplejpeg.decode_jpeg(ended, space, strict=False, **scale)
-    if not gray:
-        sampling = simplejpeg.decode_jpeg_header(ended)[3]
-        if _shift(image, *BLOCKS.get(str(sampling), (8, 8))) > SHIFT:
-            raise ValueError("it is damaged (its colors are shifted from some place on)")
+    if not gray and _is_shifted(image, ended):
+        raise ValueError("it is damaged (its colors are shifted from some place on)")
     return image[..., 0] if gray else image
 
 
@@ -174,6 +190,12 @@ def _padding_before_end(data: bytes, count: int) -> bool:
             return True
         end = data.find(END, end + 2)
     return False
+
+
+def _is_shifted(image: npt.NDArray[np.uint8], data: bytes) -> bool:
+    """Return whether the image [H, W, 3] that was decoded from some data has a `_shift`."""
+    sampling = simplejpeg.decode_jpeg_header(data, strict=False)[3]
+    return _shift(image, *BLOCKS.get(str(sampling), (8, 8))) > SHIFT
 
 
 def _shift(image: npt.NDArray[np.uint8], across: int, down: int) -> float:

@@ -94,8 +94,7 @@ class SplatStage(Stage[O]):
             self._backend = None
         self._backend = self._backend or self._new_backend()
         self._change_place(views)
-        # The place that was left may be finished next.
-        grown, self._grown = self._grown, None
+        grown, self._grown, self._left = self._grown, None, None
         return Session(self, self._backend, views, points, grown).run()
 
     def snapshot(self) -> dict[str, Any] | None:

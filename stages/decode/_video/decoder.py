@@ -21,7 +21,7 @@ from av.video.codeccontext import VideoCodecContext
 from av.video.stream import VideoStream
 
 from stages.decode._bitstream.picture import PictureHeader
-from stages.decode._jpeg import motion_jpeg_damage
+from stages.decode._jpeg import MotionJpegCheck
 
 __all__ = ["NOTICING", "PARTS_MISSING", "Picture", "PictureDecoder"]
 
@@ -113,6 +113,7 @@ class PictureDecoder:
             context.thread_type = "AUTO" if threads > 1 else "NONE"
             context.options = {"max_pixels": str(max_pixels)}
         self._threaded = threads > 1
+        self._jpeg = MotionJpegCheck()
         self._neighbors = neighbors and context.name not in NOTICING
         self._group = _Group()
         self._holds_pictures = False
@@ -224,7 +225,7 @@ class PictureDecoder:
         if header.missing and not keyframe:
             self._spoil_from(picture, MISSING)
         if self._context.name == "mjpeg":
-            damage = damage or motion_jpeg_damage(bytes(packet))
+            damage = damage or self._jpeg.damage(bytes(packet))
         if damage:
             self._spoil(picture, damage)
         return picture

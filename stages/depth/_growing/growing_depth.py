@@ -67,8 +67,6 @@ MOVED, TURNED, ZOOMED = 0.02, 0.001, 0.005
 translation as a share of their distance, rotation in rad, and focal length as a share."""
 SLIGHTLY = 0.2
 """Share of these changes from which a map is realigned."""
-GROSSLY = 10.0
-"""Multiple of them from which a map that cannot be realigned is discarded, as after a join."""
 
 
 Camera = tuple[npt.NDArray[np.float64], float]
@@ -167,11 +165,7 @@ class GrowingDepth:
         rows = np.flatnonzero(some & ~_same([cameras[i] for i in index], before, SLIGHTLY)).tolist()
         for row, anchors in zip(rows, anchors_of(views, rows), strict=True):
             i = index[row]
-            if (fitted := realigned(self._maps[i], anchors)) is not None:
-                self._maps[i] = fitted
-            elif not _same([cameras[i]], [self._cameras[i]], GROSSLY)[0]:
-                self._maps[i], self._cameras[i] = np.full_like(self._maps[i], np.nan), UNKNOWN
-            self._aligned[i] = cameras[i]
+            self._maps[i], self._aligned[i] = realigned(self._maps[i], anchors), cameras[i]
 
     def _estimate_in_batches(
         self, views: Views, due: npt.NDArray[np.bool_], cameras: dict[int, Camera]

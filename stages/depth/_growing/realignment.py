@@ -33,16 +33,16 @@ MOST = 0.5
 """Relative change of a pixel, beyond the scale, from which its depth becomes unknown."""
 
 
-def realigned(depth: Map, anchors: Anchors) -> Map | None:
+def realigned(depth: Map, anchors: Anchors) -> Map:
     """Return a depth map [H, W], NaN where unknown, fitted to the sparse points of its view.
 
-    The map itself is returned if it fits already, and None if there are too few points.
+    The map itself is returned if it fits already, or if there are too few points.
     """
     height, width = depth.shape
     column, row = anchors.xy.astype(np.int64).T
     known = np.isfinite(depth[row, column])
     if known.sum() < LEAST_POINTS:
-        return None
+        return depth
     column, row, z = column[known], row[known], anchors.z[known]
     old, typical = depth[row, column], float(np.median(z))
     scale = float(np.median(z / old))

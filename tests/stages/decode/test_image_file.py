@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 from PIL import ExifTags, Image
 
-from stages.decode._jpeg import decode_jpeg, motion_jpeg_damage
+from stages.decode import _jpeg
+from stages.decode._jpeg import MotionJpegCheck, decode_jpeg
 from tests.support.heic import write_heic
 from tests.support.image_folders import folder_of, save
 from tests.support.media import Reported, number_of, numbered, read
@@ -254,10 +255,10 @@ def test_harmless_habits_of_cameras_are_no_damage() -> None:
     ).all()
 
     padded = data[:scan] + re.sub(rb"(?=\xff[\xd0-\xd7])", b"\1" * 8, data[scan:])
-    assert not motion_jpeg_damage(padded)
+    assert not MotionJpegCheck().damage(padded)
     lost = padded.index(b"\xff\xd4", scan)
-    assert motion_jpeg_damage(padded[: lost - 20] + padded[lost + 20 :])
-    assert motion_jpeg_damage(padded[:-100])
+    assert MotionJpegCheck().damage(padded[: lost - 20] + padded[lost + 20 :])
+    assert MotionJpegCheck().damage(padded[:-100])
 
 
 def test_padding_and_stray_bytes_of_webcams_are_no_damage() -> None:
@@ -271,5 +272,14 @@ def test_padding_and_stray_bytes_of_webcams_are_no_damage() -> None:
         lambda body: body[:scan] + b"\0\1" + body[scan:] + end,
         lambda body: body[:11] + b"\2\1" + body[13:] + end,
     ):
-        assert not motion_jpeg_damage(habit(body))
-        assert motion_jpeg_damage(habit(body[:-300]))
+        assert not MotionJpegCheck().damage(habit(body))
+        assert MotionJpegCheck().damage(habit(body[:-300]))
+
+
+def test_the_colors_decide_until_stray_bytes_are_usual(monkeypatch: pytest.MonkeyPatch) -> None:
+    data = jpeg(numbered(3))[:-2] + bytes(range(1, 10)) + b"\xff\xd9"
+    usual = MotionJpegCheck()
+    assert not any(usual.damage(data) for _ in range(_jpeg.USUAL))
+    monkeypatch.setattr(_jpeg, "SHIFT", -1)
+    assert MotionJpegCheck().damage(data)
+    assert not usual.damage(data)

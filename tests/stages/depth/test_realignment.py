@@ -39,9 +39,9 @@ def test_a_bent_map_is_corrected_and_its_holes_stay(unit: float) -> None:
     np.testing.assert_allclose(found[20:], unit * TRUE[20:], rtol=0.003)
 
 
-def test_a_map_that_fits_is_not_copied_and_few_points_give_none() -> None:
+def test_a_map_that_fits_or_has_few_points_is_not_copied() -> None:
     assert realigned(TRUE, anchors()) is TRUE
-    assert realigned(BENT, anchors(10)) is None
+    assert realigned(BENT, anchors(10)) is BENT
 
 
 def test_noisy_points_in_one_corner_do_not_bend_the_others() -> None:
@@ -77,23 +77,3 @@ def test_a_late_place_corrects_the_maps_of_its_first_cameras(
 
     # Measured: .0081 and .0066; without the correction .15.
     assert error(poses) < 1.3 * error(views.T_world_camera)
-
-
-@pytest.mark.parametrize(("scale", "kept"), [(1.05, True), (5, False)])
-def test_a_map_with_few_points_does_not_stay_in_another_unit(scale: float, kept: bool) -> None:
-    """As after a join, while the place is too late to estimate it again."""
-    views = posed_views(alone("truck-right", seed=1), range(0, 36, 6))
-    views = replace(views, growing=True, incremental=True)
-    model = multiview.Model(multiview.Config())
-    model.open(Context(delay_s=lambda: 10.0))
-    before = np.nanmedian(model.process(replace(views, archived=True)).depth[1])
-    poses, others = views.T_world_camera.copy(), views.observed_view != 2
-    poses[:, :3, 3] *= scale
-    others[np.flatnonzero(~others)[:19]] = True
-    names = ("observed_view", "observed_point", "observed_xy")
-    observed = {name: getattr(views, name)[others] for name in names}
-    joined = replace(views, T_world_camera=poses, points=scale * views.points, **observed)
-    depth = model.process(joined).depth
-    assert np.nanmedian(depth[1]) == pytest.approx(scale * before, rel=0.02)
-    assert np.isfinite(depth[2]).any() == kept
-    assert np.isfinite(model.process(replace(joined, archived=True)).depth[2]).any()
