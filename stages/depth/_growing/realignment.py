@@ -22,6 +22,9 @@ Floats = npt.NDArray[np.float64]
 
 LEAST_POINTS = 20
 """Minimum number of sparse points at pixels with known depth."""
+FEWEST_POINTS, OTHER_UNIT = 4, 1.2
+"""Number of them that can still show that the unit has changed, as after a join, and the factor on
+the depth that three quarters of them must exceed."""
 PRIOR = 0.03
 """Standard deviation of each coefficient, as a share of the typical inverse depth. It keeps the
 correction small in parts of the image without points."""
@@ -36,16 +39,19 @@ MOST = 0.5
 def realigned(depth: Map, anchors: Anchors) -> Map:
     """Return a depth map [H, W], NaN where unknown, fitted to the sparse points of its view.
 
-    The map itself is returned if it fits already, or if there are too few points.
+    The map itself is returned if it fits already. With few points, only its unit is corrected.
     """
     height, width = depth.shape
     column, row = anchors.xy.astype(np.int64).T
     known = np.isfinite(depth[row, column])
-    if known.sum() < LEAST_POINTS:
+    if known.sum() < FEWEST_POINTS:
         return depth
     column, row, z = column[known], row[known], anchors.z[known]
     old, typical = depth[row, column], float(np.median(z))
     scale = float(np.median(z / old))
+    if len(z) < LEAST_POINTS:
+        low, high = np.quantile(z / old, (0.25, 0.75))
+        return scale * depth if low > OTHER_UNIT or high < 1 / OTHER_UNIT else depth
     x, y = (np.linspace(-1, 1, count, dtype=np.float32) for count in (width, height))
     near, u, v = typical / scale / old, x[column], y[row]
     terms = np.column_stack([near, np.ones_like(u), u, v, u * u, u * v, v * v])

@@ -44,6 +44,11 @@ def test_a_map_that_fits_or_has_few_points_is_not_copied() -> None:
     assert realigned(BENT, anchors(10)) is BENT
 
 
+@pytest.mark.parametrize("unit", [0.2, 5])
+def test_few_points_correct_the_unit_of_a_map(unit: float) -> None:
+    np.testing.assert_allclose(realigned(unit * TRUE, anchors(10)), TRUE, rtol=0.01)
+
+
 def test_noisy_points_in_one_corner_do_not_bend_the_others() -> None:
     found = realigned(2 * TRUE, anchors(40, (30, 20), noise=0.01))
     np.testing.assert_allclose(found, TRUE, rtol=0.02)
