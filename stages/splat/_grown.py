@@ -55,6 +55,8 @@ class Grown:
     """CPU time of all states, s."""
     began: float
     """When training began, by its clock, s."""
+    has_frozen: bool = False
+    """Whether some Gaussians were frozen in that state."""
     repeated: int = 0
     """Number of training steps on this state, after its first moment."""
     last_steps: int = 0

@@ -130,6 +130,7 @@ class Session:
             steps=trainer.step + (0 if before is None else before.steps),
             cpu_s=time.process_time() - self._cpu_s,
             began=self._began,
+            has_frozen=bool(trainer.frozen),
             repeated=self._repeated,
             last_steps=trainer.step,
             last_psnr=self._last_psnr,

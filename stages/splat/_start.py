@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -63,6 +62,10 @@ USUAL_VIEWS = 56
 MOST_ACTIVE, MOST_IN_ALL = 2, 8
 """Largest number of Gaussians of a large place that are trained at once, and of all with the frozen
 ones, as multiples of the default number. Beyond, transparent ones are dropped first."""
+TOO_MANY = (
+    "the place has too many splats, so its older parts become blurred; a lower "
+    "keyframe.max_keyframes divides a long way into stretches with splats of their own"
+)
 
 MOST_REPLACED = 0.35
 """Largest share of the final training's schedule that training in earlier states can replace."""
@@ -120,7 +123,7 @@ def start(
         warn=stage.warn,
     )
     if views.growing:
-        _grow(trainer, grown, views, points, stage.context.scratch)
+        _grow(stage, trainer, grown, views, points)
     elif grown is not None:
         from_points = trainer.tensors()
         if not fits(lambda: _continue(trainer, grown, views, points)):
@@ -145,7 +148,7 @@ def _part_of_schedule(grown: Grown | None, views: Views) -> tuple[float, float]:
 
 
 def _grow(
-    trainer: Trainer, grown: Grown | None, views: Views, points: Points | None, scratch: Path | None
+    stage: Stage[Any], trainer: Trainer, grown: Grown | None, views: Views, points: Points | None
 ) -> None:
     """Begin a moment with the Gaussians so far, and those that new views need."""
     new = np.arange(len(views.index))
@@ -154,9 +157,9 @@ def _grow(
         more = min(max(len(views.index) / USUAL_VIEWS, 1), MOST_ACTIVE)
         trainer.room = min(round(more * trainer.most), trainer.limit)
         # A place that had frozen parts may have been thinned out since.
-        many = len(carried["means"]) > (MOST_ACTIVE + 1) * usual_count(trainer.training_views)
+        many = grown.has_frozen and len(carried["means"]) > trainer.room
         if (many or len(views.index) > LARGE) and not trainer.options.gaussians:
-            carried = _freeze(trainer, carried, grown, views, scratch)
+            carried = _freeze(stage, trainer, carried, grown, views)
         trainer.replace(carried)
     # Without memory for more, the training itself decides how many it can keep.
     fits(lambda: add_unexplained(trainer, new, views, points))
@@ -173,29 +176,28 @@ def _grow(
 
 
 def _freeze(
-    trainer: Trainer, gaussians: dict[str, Tensor], grown: Grown, views: Views, scratch: Path | None
+    stage: Stage[Any], trainer: Trainer, gaussians: dict[str, Tensor], grown: Grown, views: Views
 ) -> dict[str, Tensor]:
     """Restrict a moment to some of the views; return the Gaussians that are not frozen."""
     training_views = trainer.training_views
     active = active_views(training_views.trained, training_views.drawn, grown.new_in(views))
     training_views.trained = np.intersect1d(training_views.trained, active)
     seen = within_sight(gaussians["means"].numpy(), views, active, reach_of(views, trainer.scale))
-    # Not by the free memory: what is dropped when it is short for a moment would not come back.
-    most_frozen = MOST_IN_ALL * usual_count(training_views) - trainer.room
-    if np.count_nonzero(~seen) > most_frozen:
-        trainer.warn(
-            "the place has too many splats, so its older parts become blurred; a lower "
-            "keyframe.max_keyframes divides a long way into stretches with splats of their own"
-        )
 
-    def most_opaque(chosen: np.ndarray[Any, Any], count: int) -> dict[str, Tensor]:
+    def most_opaque(chosen: np.ndarray[Any, Any], count: int) -> np.ndarray[Any, Any]:
         rows = np.flatnonzero(chosen)
-        if len(rows) > count:
-            rows = np.sort(rows[np.argsort(-gaussians["opacities"].numpy()[rows])[:count]])
-        return {name: tensor[rows] for name, tensor in gaussians.items()}
+        return np.sort(rows[np.argsort(-gaussians["opacities"].numpy()[rows])[:count]])
 
-    trainer.frozen = Paged(most_opaque(~seen, most_frozen), scratch)
-    return most_opaque(seen, trainer.room)
+    trained, waiting = most_opaque(seen, trainer.room), ~seen
+    if trainer.room == trainer.limit:
+        # Memory may be short for a moment only, and what is dropped does not come back.
+        waiting = ~np.isin(np.arange(len(seen)), trained)
+    frozen = most_opaque(waiting, MOST_IN_ALL * usual_count(training_views) - trainer.room)
+    if len(frozen) < np.count_nonzero(waiting):
+        stage.warn(TOO_MANY, lasting=True)
+    parts = {name: tensor[frozen] for name, tensor in gaussians.items()}
+    trainer.frozen = Paged(parts, stage.context.scratch)
+    return {name: tensor[trained] for name, tensor in gaussians.items()}
 
 
 def _continue(trainer: Trainer, grown: Grown, views: Views, points: Points | None) -> None:

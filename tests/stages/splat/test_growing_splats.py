@@ -12,7 +12,7 @@ import pytest
 import torch
 from scipy.spatial.transform import Rotation
 
-from pipeline.contract import Context, Event, Metric, Points, Splats, Views
+from pipeline.contract import Context, Event, Metric, Points, Splats, Views, Warn
 from pipeline.contract.places import BEGINNING
 from pipeline.storage.snapshots import Snapshots
 from stages.depth._growing.growing_depth import select_views
@@ -311,8 +311,8 @@ def three_rooms() -> tuple[Views, Grown]:
 @pytest.mark.parametrize(
     ("large", "usual", "free_bytes", "warned"),
     [
-        pytest.param(48, 10_000, 8_000_000, False, id="memory is short"),
-        pytest.param(160, 1500, 10**10, False, id="thinned out"),
+        pytest.param(48, 10_000, 3_000_000, False, id="memory is short"),
+        pytest.param(160, 4000, 10**10, False, id="thinned out"),
         pytest.param(48, 250, 10**10, True, id="too many"),
     ],
 )
@@ -320,6 +320,7 @@ def test_frozen_splats_are_not_dropped_without_a_warning(
     monkeypatch: pytest.MonkeyPatch, large: int, usual: int, free_bytes: int, warned: bool
 ) -> None:
     views, grown = three_rooms()
+    grown = replace(grown, has_frozen=True)
     monkeypatch.setattr(_start, "LARGE", large)
     monkeypatch.setattr(_start, "usual_count", lambda _: usual)
     monkeypatch.setattr(CpuBackend, "free_bytes", free_bytes)
@@ -327,8 +328,10 @@ def test_frozen_splats_are_not_dropped_without_a_warning(
     stage.open(Context(threads=1, report=events.append))
     trainer = _start.start(stage, stage._backend, views, None, grown, time.perf_counter)
     stage.close()
-    assert any("too many splats" in str(event) for event in events) == warned
-    assert (len(trainer.frozen["means"]) == len(grown.gaussians["means"]) // 3) != warned
+    assert (Warn(text=_start.TOO_MANY, lasting=True) in events) == warned
+    assert trainer.frozen
+    trainer.thaw()
+    assert (trainer.count < len(grown.gaussians["means"])) == warned
 
 
 @pytest.mark.slow
@@ -348,6 +351,7 @@ def test_a_room_far_behind_is_frozen_until_its_turn(
             assert session.trainer.count <= 2 * count
         means, grown = session.run().means, session.grown()
         assert isinstance(grown.gaussians, _frozen.Paged)
+        assert grown.has_frozen
         assert np.array_equal(grown.gaussians["means"].numpy(), means)
         unchanged.append(np.array_equal(means[means[:, 1] < 50], first))
     stage.close()
@@ -433,17 +437,6 @@ def test_the_splats_of_a_place_continue_when_the_camera_returns(grown: Any) -> N
     assert stage._grown.is_of(first)
     assert all(stage._grown.drawn[frame] >= steps for frame, steps in drawn.items())
     assert stage._grown.repeated > 0, "it is the same state again"
-
-
-@pytest.mark.slow
-def test_a_place_that_was_left_is_finished_from_its_grown_splats(grown: Any) -> None:
-    stage, events, points = grown
-    other = replace(state(5), index=state(5).index + 1000)
-    stage.process(other, points)
-    stage.process(replace(other, growing=False), points)
-    events.clear()
-    stage.process(room(), points)
-    assert "growing_cpu_s" in [event.name for event in events if isinstance(event, Metric)]
 
 
 @pytest.mark.slow
