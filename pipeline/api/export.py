@@ -73,8 +73,6 @@ def _write(
     model = find(choice.step, choice.model)
     wiring = ports(model)
     arguments = _arguments(folder, choice, wiring, given)
-    if folder.has_dropped and set(wiring.reads) & PARTS.keys():
-        report(Warn(text=f"export.{choice.model} shows only the last stretch of this long way"))
     written: dict[str, str] = {}
 
     def hear(event: Event) -> None:
@@ -106,6 +104,8 @@ def _write(
     finally:
         folder.clear_scratch(choice.name)
         folder.relist(written)
+    if folder.has_dropped and set(wiring.reads) & PARTS.keys():
+        report(Warn(text=f"export.{choice.model} shows only the last stretch of this long way"))
     if given:
         # From the saved messages, a resumed run would write other files.
         folder.accept_changes(choice.name)

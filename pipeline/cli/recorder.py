@@ -303,7 +303,7 @@ class Recorder:
         elif code == UsageError.exit_code:
             if not self._running:
                 raise UsageError(why)
-            # Such as a file of weights that was removed. Raising it would end the other parts.
+            # Such as a file of weights that was removed. The other parts must not be killed.
             self._back_off()
             then = "; it is tried again" if self._current is None else ", so this one goes on"
             self._warn_once(f"the next part cannot begin ({why}){then}")

@@ -218,7 +218,6 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
     done = {planned.name: folder.done(planned.name, planned.key) for planned in planned_stages}
     needed: set[type] = set()
     runs = [p for p in reversed(planned_stages) if _action(p.link, done[p.name], needed) == "run"]
-    archives = [folder.entries.get(p.name) for p in runs if p.link.stage.archives]
     if runs and runs[-1] is planned_stages[0]:
         missing = (p for p in reversed(runs) if not done[p.name])
         first = min(missing, key=lambda p: (p.link.part, not _needs_frames(p)))
@@ -230,7 +229,7 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
             ended = any(name.startswith("decode/") for name in folder.entries)
             own = f"these options are not its own (--config {folder.path / 'config.yaml'})"
             why = own if ended else "it was interrupted while it was recording"
-    elif any(folder.has_dropped or (entry and entry.artifacts) for entry in archives):
+    elif _removes_places(runs, folder):
         why = "these options would remove the places that the camera has left"
     else:
         return
@@ -240,14 +239,19 @@ def _protect_recording(planned_stages: list[PlannedStage], folder: RunFolder) ->
     )
 
 
+def _removes_places(runs: list[PlannedStage], folder: RunFolder) -> bool:
+    """Return whether running some stages again removes places that no saved message holds."""
+    archives = [folder.entries.get(p.name) for p in runs if p.link.stage.archives]
+    return any(folder.has_dropped or (entry and entry.artifacts) for entry in archives)
+
+
 def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) -> None:
     """Remove the reconstruction of a long way if its earlier stretches must be made again.
 
-    Saved messages hold only the last stretch.
+    Saved messages hold only the last stretch, and no unfinished place.
     """
-    if not folder.has_dropped:
-        return
-    if all(folder.done(p.name, p.key) for p in planned_stages if p.link.stage.archives):
+    due = [p for p in planned_stages if p.link.stage.archives and not folder.done(p.name, p.key)]
+    if not _removes_places(due, folder):
         return
     for planned in planned_stages:
         if planned.link.part > 0 or Keyframes in planned.link.ports.makes:

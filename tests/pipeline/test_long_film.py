@@ -61,7 +61,9 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
     assert points[1] < points[0] / 2
     shown = here("view", out / "joined", "--screenshot", tmp_path / "way.png")
     assert shown.returncode == 0, shown.stderr
-    assert "only the last stretch" in here("export", out, "--to", "kitti").stderr
+    exported = here("export", out, "--to", "kitti")
+    assert exported.returncode == 0, exported.stderr
+    assert "only the last stretch" in exported.stderr
 
 
 @pytest.mark.slow

@@ -145,3 +145,20 @@ def test_earlier_places_are_not_lost_for_lack_of_an_export(name: str) -> None:
     with pytest.raises(UsageError, match=f"set export.{name}=on, or export.earlier_places=off"):
         wire(load(overrides=options, uri="film.mp4").choices)
     wire(load(overrides=[*options, "export.earlier_places=off"], uri="film.mp4").choices)
+
+
+@pytest.mark.parametrize("unfinished", [False, True])
+def test_unfinished_places_of_a_file_are_made_again(tmp_path: Path, unfinished: bool) -> None:
+    folder = RunFolder(tmp_path)
+
+    def planned(*options: str) -> list[PlannedStage]:
+        config = load(overrides=["pose.model=odometry", *options], uri="film.mp4")
+        return plan(wire(config.choices), folder, "source", 0)
+
+    for one in planned():
+        folder.record(one.name, Entry(one.key, "made"))
+    if unfinished:
+        (tmp_path / "place").touch()
+        folder.entries["export/earlier_places"].artifacts = [folder.describe("place", "file")]
+    runs = {one.link.step for one in planned("export.mesh=off") if one.action == "run"}
+    assert ("pose" in runs) == unfinished

@@ -1,6 +1,7 @@
 """Formats for other tools, read as those tools do: KITTI, COLMAP text, ActivityNet, CVAT, Rerun."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -16,6 +17,7 @@ from tests.support.recordings import recorded
 def test_kitti_poses_begin_at_the_first_camera(tmp_path: Path) -> None:
     views = results.views()
     order = np.argsort(views.pts_ns)
+    assert not results.export("kitti", tmp_path, [(replace(views, growing=True),)]).artifacts
     heard = results.export("kitti", tmp_path, [(views,)])
     assert heard.artifacts == {"kitti": "trajectory"}
     poses = np.loadtxt(tmp_path / "kitti" / "poses.txt").reshape(-1, 3, 4)
