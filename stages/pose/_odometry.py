@@ -214,6 +214,8 @@ class Odometry(StructureFromMotion[C]):
         """Return features, matches and models."""
         return self._models.snapshot() | {
             "coverage": self._coverage.snapshot(),
+            "doubts": self._doubts.snapshot(),
+            "lens_doubts": self._lens_doubts.snapshot(),
             "passed_on": self._passed_on,
             "warned_of": sorted(self._warned_of),
         }
@@ -222,6 +224,8 @@ class Odometry(StructureFromMotion[C]):
         """Continue from a snapshot."""
         self._models.restore(state)
         self._coverage.restore(state["coverage"])
+        self._doubts.restore(state["doubts"])
+        self._lens_doubts.restore(state["lens_doubts"])
         self._passed_on, self._warned_of = state["passed_on"], set(state["warned_of"])
 
     def _reconstruct(self, keyframes: Keyframes) -> Reconstruction:
@@ -329,7 +333,8 @@ class Odometry(StructureFromMotion[C]):
             tested = self._models.assumes_focal_length(model) and len(arrays.image_id) <= SMALL
             text = self._lens_doubts.warning(model, arrays, keyframes, tested=tested)
         if text:
-            self.warn(text)
+            # The oldest keyframes are dropped next, and their place stays as it is.
+            self.warn(text, lasting=keyframes.full)
 
     def _finished(self, keyframes: Keyframes) -> Views | None:
         """Return the place as it has grown; None unless it is the only one, whole and reliable."""

@@ -6,6 +6,8 @@ which the model takes for a step ahead: trajectories are 2 to 17 % off from then
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 
 from pipeline.contract import Array, Keyframes
@@ -92,6 +94,14 @@ class Doubts:
         """Whether new images disagreed since the model was examined as a whole."""
         self._text = ""
 
+    def snapshot(self) -> list[Any]:
+        """Return the state as plain data."""
+        return [self._first, self._examined, self._examined_whole, self._suspect, self._text]
+
+    def restore(self, state: list[Any]) -> None:
+        """Continue from a snapshot."""
+        self._first, self._examined, self._examined_whole, self._suspect, self._text = state
+
     def warning(
         self,
         model: pycolmap.Reconstruction,
@@ -142,6 +152,14 @@ class LensDoubts:
         self._zoomed: Array = np.zeros(0, np.int64)
         """Those of the last images that showed a zoom."""
         self._zoom = self._prior = ""
+
+    def snapshot(self) -> list[Any]:
+        """Return the state as plain data."""
+        return [self._examined, self._zoomed, self._zoom, self._prior]
+
+    def restore(self, state: list[Any]) -> None:
+        """Continue from a snapshot."""
+        self._examined, self._zoomed, self._zoom, self._prior = state
 
     def warning(
         self,

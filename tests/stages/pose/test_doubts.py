@@ -1,11 +1,13 @@
 """A growing place that disagrees with its images is reported while the camera runs."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
 
 from pipeline.contract import Context, Event, Keyframes, Views, Warn
+from pipeline.storage.snapshots import Snapshots
 from stages.pose import odometry
 from tests.stages.pose.test_loops import until
 from tests.stages.pose.test_pose import keyframes_of, pose
@@ -92,3 +94,18 @@ def test_a_slow_zoom_in_a_stretch_that_is_full_is_reported_for_good() -> None:
     (warning,) = [one for one in events if isinstance(one, Warn) and "reliable" in one.text]
     assert "zooms too slowly" in warning.text
     assert warning.lasting
+
+
+@pytest.mark.slow
+def test_a_warning_outlasts_its_worker_and_its_keyframes(tmp_path: Path) -> None:
+    shown, events = slowly_zoomed(), list[Event]()
+    first, second = (odometry.Model(odometry.Config(growth=1)) for _ in range(2))
+    for stage in (first, second):
+        stage.open(Context(report=events.append, threads=1))
+    for count in range(1, len(shown.index)):
+        first.process(until(shown, count))
+    before = [one for one in events if isinstance(one, Warn) and "reliable" in one.text][-1]
+    Snapshots(tmp_path).save(1, first.snapshot())
+    second.restore(Snapshots(tmp_path).load(1)[0])
+    second.process(replace(shown, growing=True, full=True))
+    assert replace(before, lasting=True) in events
