@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import deque
 from collections.abc import Iterator
 
 import numpy as np
@@ -28,9 +29,8 @@ TRAILER = 64
 ZEROS = bytes(32)
 PADDING = 10
 """Maximum number of stray bytes before a marker in a video: webcams leave up to 9."""
-USUAL = 10
-"""Number of intact pictures with such bytes at their end from which they are usual for a camera.
-Checking the colors takes 20 times as long as the rest."""
+USUAL, RECENT = 3, 30
+"""Number of pictures with such bytes at their end, among the last so many, that is no accident."""
 JFIF, SCAN = 0xE0, 0xDA
 RESTART = re.compile(rb"\xff[\xd0-\xd7]")
 SEQUENTIAL, WHOLE_SCAN = {0xC0, 0xC1}, b"\x00\x3f\x00"
@@ -55,32 +55,28 @@ class MotionJpegCheck:
     libjpeg-turbo 50). Decoding at 1/8 size takes a third of FFmpeg's time.
 
     Some webcams leave stray bytes before markers. After those before a restart marker, only missing
-    data is noticed. Damage can also leave a few before the end marker; there, the colors decide.
+    data is noticed. Damage can also leave a few before the end marker, so these only pass if other
+    recent pictures had them too.
     """
 
     def __init__(self) -> None:
-        self._harmless = 0
-        """Number of pictures with stray bytes at their end, and intact colors."""
+        self._stray_ends = deque[bool](maxlen=RECENT)
+        """Whether each of the last pictures had a few stray bytes at its end."""
 
     def damage(self, data: bytes) -> str:
-        """Return the damage of a picture; empty if it is intact."""
+        """Return the damage of the next picture; empty if it is intact."""
         data = _with_plain_header(data)
+        self._stray_ends.append(False)
         try:
             decode_jpeg(data, gray=True, min_height=1, min_width=1, min_factor=8)
         except ValueError as error:
             extra = re.search(r"(\d+) extraneous bytes before marker 0xd([0-79])", str(error))
             if not extra or int(extra[1]) > PADDING:
                 return str(error)
-            is_intact = self._has_intact_colors if extra[2] == "9" else _has_all_restarts
-            return "" if is_intact(data) else str(error)
+            self._stray_ends[-1] = at_end = extra[2] == "9"
+            intact = sum(self._stray_ends) >= USUAL if at_end else _has_all_restarts(data)
+            return "" if intact else str(error)
         return ""
-
-    def _has_intact_colors(self, data: bytes) -> bool:
-        if self._harmless < USUAL:
-            if _is_shifted(simplejpeg.decode_jpeg(data + END, strict=False), data):
-                return False
-            self._harmless += 1
-        return True
 
 
 def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray[np.uint8]:
@@ -109,8 +105,10 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
             cut = "premature end" in why.lower() and END not in data[-TRAILER:]
             raise ValueError("it is cut off" if cut else f"it is damaged ({why})") from None
         image = simplejpeg.decode_jpeg(ended, space, strict=False, **scale)
-    if not gray and _is_shifted(image, ended):
-        raise ValueError("it is damaged (its colors are shifted from some place on)")
+    if not gray:
+        sampling = simplejpeg.decode_jpeg_header(ended)[3]
+        if _shift(image, *BLOCKS.get(str(sampling), (8, 8))) > SHIFT:
+            raise ValueError("it is damaged (its colors are shifted from some place on)")
     return image[..., 0] if gray else image
 
 
@@ -190,12 +188,6 @@ def _padding_before_end(data: bytes, count: int) -> bool:
             return True
         end = data.find(END, end + 2)
     return False
-
-
-def _is_shifted(image: npt.NDArray[np.uint8], data: bytes) -> bool:
-    """Return whether the image [H, W, 3] that was decoded from some data has a `_shift`."""
-    sampling = simplejpeg.decode_jpeg_header(data, strict=False)[3]
-    return _shift(image, *BLOCKS.get(str(sampling), (8, 8))) > SHIFT
 
 
 def _shift(image: npt.NDArray[np.uint8], across: int, down: int) -> float:

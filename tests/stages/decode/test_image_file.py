@@ -265,7 +265,6 @@ def test_padding_and_stray_bytes_of_webcams_are_no_damage() -> None:
     data = jpeg(np.random.default_rng(0).integers(0, 255, (96, 160, 3), np.uint8))
     scan, body, end = data.index(b"\xff\xda"), data[:-2], data[-2:]
     for habit in (
-        lambda body: body + bytes(range(1, 10)) + end,
         lambda body: body + bytes(200) + end,
         lambda body: body + bytes(200),
         lambda body: body + bytes(20),
@@ -276,10 +275,10 @@ def test_padding_and_stray_bytes_of_webcams_are_no_damage() -> None:
         assert MotionJpegCheck().damage(habit(body[:-300]))
 
 
-def test_the_colors_decide_until_stray_bytes_are_usual(monkeypatch: pytest.MonkeyPatch) -> None:
-    data = jpeg(numbered(3))[:-2] + bytes(range(1, 10)) + b"\xff\xd9"
-    usual = MotionJpegCheck()
-    assert not any(usual.damage(data) for _ in range(_jpeg.USUAL))
-    monkeypatch.setattr(_jpeg, "SHIFT", -1)
-    assert MotionJpegCheck().damage(data)
-    assert not usual.damage(data)
+def test_stray_bytes_at_the_end_only_pass_while_they_are_usual() -> None:
+    data, check = jpeg(numbered(3)), MotionJpegCheck()
+    stray = data[:-2] + bytes(range(1, 10)) + data[-2:]
+    assert [bool(check.damage(stray)) for _ in range(4)] == [True, True, False, False]
+    assert check.damage(stray[:-200] + stray[-11:])
+    assert not any(check.damage(data) for _ in range(_jpeg.RECENT))
+    assert check.damage(stray)
