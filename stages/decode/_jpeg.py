@@ -101,7 +101,7 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
     except ValueError as error:
         why = str(error)
         extra = re.search(r"(\d+) extraneous bytes before marker 0xd9", why)
-        if not extra or not _padding_before_end(ended, int(extra[1])):
+        if not extra or not _padding_before_end(data, int(extra[1])):
             cut = "premature end" in why.lower() and END not in data[-TRAILER:]
             raise ValueError("it is cut off" if cut else f"it is damaged ({why})") from None
         image = simplejpeg.decode_jpeg(ended, space, strict=False, **scale)

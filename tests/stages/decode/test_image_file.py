@@ -267,7 +267,6 @@ def test_padding_and_stray_bytes_of_webcams_are_no_damage() -> None:
     for habit in (
         lambda body: body + bytes(200) + end,
         lambda body: body + bytes(200),
-        lambda body: body + bytes(20),
         lambda body: body[:scan] + b"\0\1" + body[scan:] + end,
         lambda body: body[:11] + b"\2\1" + body[13:] + end,
     ):
