@@ -112,10 +112,13 @@ def decode_jpeg(data: bytes, *, gray: bool = False, **scale: int) -> npt.NDArray
     return image[..., 0] if gray else image
 
 
-def _header(data: bytes) -> Iterator[tuple[int, bytes, int]]:
-    """Yield marker, content and end of each segment, up to that of the first scan."""
+def _header(data: bytes, stray: int = 0) -> Iterator[tuple[int, bytes, int]]:
+    """Yield marker, content and end of each segment, up to that of the first scan.
+
+    Up to `stray` bytes are skipped before each.
+    """
     position = 2
-    while position + 4 <= len(data) and data[position] == 0xFF:
+    while 0 <= (position := data.find(b"\xff", position, position + stray + 1)) <= len(data) - 4:
         marker, start = data[position + 1], position + 4
         position += 2 + int.from_bytes(data[position + 2 : start])
         yield marker, data[start:position], position
@@ -129,12 +132,12 @@ def _with_plain_header(data: bytes) -> bytes:
     libjpeg reports both these bytes and an unknown version of JFIF, and then stops checking.
     """
     position, parts = 2, [data[:2]]
-    while 0 <= (start := data.find(b"\xff", position, position + PADDING + 1)) < len(data) - 4:
-        if data[start + 1] == SCAN:
+    for marker, _, end in _header(data, PADDING):
+        start, position = data.index(b"\xff", position), end
+        if marker == SCAN:
             return b"".join([*parts, data[start:]])
-        position = start + 2 + int.from_bytes(data[start + 2 : start + 4])
-        if data[start + 1] != JFIF:
-            parts.append(data[start:position])
+        if marker != JFIF:
+            parts.append(data[start:end])
     return data
 
 

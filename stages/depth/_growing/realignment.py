@@ -22,7 +22,7 @@ Floats = npt.NDArray[np.float64]
 
 LEAST_POINTS = 20
 """Minimum number of sparse points at pixels with known depth."""
-FEWEST_POINTS, OTHER_UNIT = 4, 1.2
+UNIT_POINTS, OTHER_UNIT = 4, 1.2
 """Number of them that can still show that the unit has changed, as after a join, and the factor on
 the depth that three quarters of them must exceed."""
 PRIOR = 0.03
@@ -44,7 +44,7 @@ def realigned(depth: Map, anchors: Anchors) -> Map:
     height, width = depth.shape
     column, row = anchors.xy.astype(np.int64).T
     known = np.isfinite(depth[row, column])
-    if known.sum() < FEWEST_POINTS:
+    if known.sum() < UNIT_POINTS:
         return depth
     column, row, z = column[known], row[known], anchors.z[known]
     old, typical = depth[row, column], float(np.median(z))

@@ -24,7 +24,7 @@ class Coverage:
         self._covered_ns: Array = np.zeros(0, np.int64)
         self._gaps: list[str] = []
         self._count = 0
-        self._names: tuple[str, ...] = ()
+        self._names: list[str] = []
         self.left_out: list[str] = []
         """Names of the images that were dropped without a pose, and are too few for a gap."""
         self.has_dropped = False
@@ -48,7 +48,7 @@ class Coverage:
         if len(dropped) == len(self._pts_ns) >= FEWEST:
             # The poses were so far behind that the states in between were replaced.
             self._add(dropped[-1] / 1e9, keyframes.pts_ns[0] / 1e9)
-        self._pts_ns, self._names = keyframes.pts_ns.copy(), keyframes.names
+        self._pts_ns, self._names = keyframes.pts_ns.copy(), list(keyframes.names)
         self._covered_ns = np.intersect1d(self._covered_ns, self._pts_ns)
 
     def cover(self, pts_ns: Array) -> None:
@@ -61,14 +61,13 @@ class Coverage:
 
     def snapshot(self) -> list[Any]:
         """Return the state as plain data."""
-        images = [list(self._names), self.left_out, self.has_dropped]
-        return [self._pts_ns, self._covered_ns, self._gaps, self._count, *images]
+        reported = [self._gaps, self._count, self.left_out, self.has_dropped]
+        return [self._pts_ns, self._covered_ns, self._names, *reported]
 
     def restore(self, state: list[Any]) -> None:
         """Continue from a snapshot."""
-        self._pts_ns, self._covered_ns, self._gaps, self._count = state[:4]
-        names, self.left_out, self.has_dropped = state[4:]
-        self._names = tuple(names)
+        self._pts_ns, self._covered_ns, self._names, *reported = state
+        self._gaps, self._count, self.left_out, self.has_dropped = reported
 
     def _add(self, start_s: float, end_s: float) -> None:
         self._count += 1

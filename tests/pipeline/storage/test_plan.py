@@ -28,6 +28,11 @@ def plan_of_camera(folder: RunFolder, *options: str) -> list[PlannedStage]:
     return plan(wire(config.choices), folder, "source", 0)
 
 
+def plan_of_odometry(folder: RunFolder, *options: str, uri: str = "film.mp4") -> list[PlannedStage]:
+    config = load(overrides=["pose.model=odometry", *options], uri=uri)
+    return plan(wire(config.choices), folder, "source", 0)
+
+
 @pytest.fixture
 def recording(tmp_path: Path) -> RunFolder:
     """The ledger of a camera run in which every stage has ended, with a file of each exporter."""
@@ -92,16 +97,12 @@ def test_a_file_added_to_an_earlier_place_refuses_no_resume(recording: RunFolder
 def test_a_place_that_grew_with_other_options_is_removed(
     tmp_path: Path, option: str, stays: bool
 ) -> None:
-    def planned(*options: str) -> list[PlannedStage]:
-        config = load(overrides=["pose.model=odometry", *options], uri="film.mp4")
-        return plan(wire(config.choices), RunFolder(tmp_path), "source", 0)
-
-    RunFolder(tmp_path).write_facts({"growth": growth_keys(planned())})
+    RunFolder(tmp_path).write_facts({"growth": growth_keys(plan_of_odometry(RunFolder(tmp_path)))})
     names = "places/earlier-1/points.ply", "splats.ply", "splats.edited.ply"
     for name in names:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
-    planned(option)
+    plan_of_odometry(RunFolder(tmp_path), option)
     assert [(tmp_path / name).exists() for name in names] == [stays, stays, True]
 
 
@@ -132,8 +133,7 @@ def test_saved_keyframes_are_reconstructed_although_an_export_had_not_ended(
 @pytest.mark.parametrize("uri", ["film.mp4", "rtsp://camera/live"])
 def test_exports_follow_the_files_that_they_refer_to(tmp_path: Path, option: str, uri: str) -> None:
     def keys(*options: str) -> set[tuple[str, str]]:
-        config = load(overrides=["pose.model=odometry", *options], uri=uri)
-        return {(p.name, p.key) for p in plan(wire(config.choices), RunFolder(tmp_path), "", 0)}
+        return {(p.name, p.key) for p in plan_of_odometry(RunFolder(tmp_path), *options, uri=uri)}
 
     outdated = {name.removeprefix("export/") for name, _ in keys() - keys(option)}
     assert outdated == {"colmap", "transforms", *(["earlier_places"] if uri == "film.mp4" else [])}
@@ -150,15 +150,11 @@ def test_earlier_places_are_not_lost_for_lack_of_an_export(name: str) -> None:
 @pytest.mark.parametrize("unfinished", [False, True])
 def test_unfinished_places_of_a_file_are_made_again(tmp_path: Path, unfinished: bool) -> None:
     folder = RunFolder(tmp_path)
-
-    def planned(*options: str) -> list[PlannedStage]:
-        config = load(overrides=["pose.model=odometry", *options], uri="film.mp4")
-        return plan(wire(config.choices), folder, "source", 0)
-
-    for one in planned():
+    for one in plan_of_odometry(folder):
         folder.record(one.name, Entry(one.key, "made"))
     if unfinished:
         (tmp_path / "place").touch()
         folder.entries["export/earlier_places"].artifacts = [folder.describe("place", "file")]
-    runs = {one.link.step for one in planned("export.mesh=off") if one.action == "run"}
+    planned = plan_of_odometry(folder, "export.mesh=off")
+    runs = {one.link.step for one in planned if one.action == "run"}
     assert ("pose" in runs) == unfinished
