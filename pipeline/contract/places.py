@@ -22,6 +22,8 @@ from pipeline.contract.wall_clock import FACTS
 
 __all__ = [
     "ARCHIVE_NEEDS",
+    "BEGINNING",
+    "CUT_SHORT",
     "DROPPED",
     "EARLIER",
     "JOINED",
@@ -37,6 +39,7 @@ __all__ = [
     "folder_of_place",
     "further_places",
     "keeps_beginning",
+    "lacks_surface",
     "other_places_note",
     "overlaps_at",
     "run_of_place",
@@ -65,6 +68,9 @@ ARCHIVE_NEEDS = ("export/transforms", "export/trajectory")
 """Exporters by whose files earlier places are recognized and joined."""
 DROPPED = "dropped_keyframes_count"
 """Metric of the step `keyframe`: number of old keyframes that its last message no longer holds."""
+
+CUT_SHORT = "the end of an earlier place"
+"""What is lost if a stage makes nothing of the last state of a place or a stretch."""
 
 BRIEF_S = 1.5
 """Time between two keyframes of a place up to which the camera has stayed in it."""
@@ -123,6 +129,14 @@ def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: i
     """
     first = sorted(before)[:BEGINNING]
     return not set(first).isdisjoint(now) and first[0] >= dropped_before
+
+
+def lacks_surface(makes: Iterable[type], views: int) -> bool:
+    """Return whether it is a loss if a stage cannot make these messages of a place that is left.
+
+    A place of fewer than `BEGINNING` views may be a false start.
+    """
+    return views >= BEGINNING and not {DepthMaps, Points}.isdisjoint(makes)
 
 
 def overlaps_at(keyframes: Array, others: Array, at: float) -> bool:

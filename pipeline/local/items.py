@@ -8,7 +8,7 @@ from typing import Any
 
 from pipeline.chain import PARTS
 from pipeline.contract import Actions, Keyframes, Loss, Splats, Tracks, Views
-from pipeline.contract.places import keeps_beginning
+from pipeline.contract.places import CUT_SHORT, keeps_beginning
 from pipeline.local.prefetch import Prefetch
 from pipeline.telemetry.meter import add_loss
 
@@ -63,7 +63,7 @@ class MissedStates:
             return None
         if keeps_beginning(missed, views.index.tolist(), views.dropped_before):
             return None
-        add_loss(self.losses, loss := replace(self._failure, what="the end of an earlier place"))
+        add_loss(self.losses, loss := replace(self._failure, what=CUT_SHORT))
         return loss
 
 

@@ -20,6 +20,7 @@ from pipeline.config import BEHIND_S, BEHIND_WARNING, HEAD_DEADLINE_S, SPLAT_PAT
 from pipeline.contract import (
     Actions,
     Context,
+    DepthMaps,
     Event,
     Frames,
     Keyframes,
@@ -31,8 +32,9 @@ from pipeline.contract import (
     Source,
     Splats,
     Stage,
+    Views,
 )
-from pipeline.contract.places import by_type, context_of_place
+from pipeline.contract.places import by_type, context_of_place, lacks_surface
 from pipeline.contract.stage import LATE_S, iterate
 from pipeline.errors import PartNotMade, Reel3dError, WorkerDied
 from pipeline.local.items import (
@@ -446,6 +448,8 @@ class _StageRunner:
             return
         if is_finished(item):
             self._runner.finished = True
+        if DepthMaps in self._planned.link.ports.makes:
+            self._planned.meter.keep_warnings_if_left(item.get(Views))
         if was_growing:
             # Only what is said of the latest state of the place counts.
             self._planned.meter.forget_reports()
@@ -570,6 +574,10 @@ class _StageRunner:
             if self._growing and isinstance(error, PartNotMade):
                 loss = Loss(what=planned.makes_shown, why=str(error))
                 self._runner.warnings.not_yet(planned.name, loss)
+                if Views in item and lacks_surface(
+                    planned.link.ports.makes, len(item[Views].index)
+                ):
+                    self._missed.note(item, loss)
                 return
             one_clip = planned.link.stage.scope == "clip" and Frames in item
             verdict = judge_stage(_failure_of(error), planned.name, one_clip=one_clip)

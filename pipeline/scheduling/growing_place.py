@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pipeline.chain import PARTS, sections
 from pipeline.config import BEHIND_S, BEHIND_WARNING
 from pipeline.contract import Loss
-from pipeline.contract.places import keeps_beginning
+from pipeline.contract.places import keeps_beginning, lacks_surface
 from pipeline.scheduling.decisions import Decision, PlaceCutShort, Ready, Release
 from pipeline.scheduling.tasks import Outputs, StageState, StreamInfo, Task, WorkItem
 from pipeline.worker import MessageRef, Processed
@@ -154,9 +154,20 @@ class GrowingPlace:
             return
         if part.state.archived and failure is None:
             self._decisions.append(PlaceCutShort(self.info, task.stage))
-        elif part in self._reconstruction[1:]:
-            # The poses report what they miss.
+        elif part in self._reconstruction[1:] or not self.info.live:
+            # The poses of a camera report what they miss. A file must not depend on faults.
             part.missed = task.stage, part.state.index, failure
+
+    def not_made(self, task: Task, why: Loss) -> None:
+        """Note that a state does not allow what a stage makes; the next one may."""
+        part = self._part_of(task)
+        if part and lacks_surface(task.stage.planned.link.ports.makes, len(part.state.index)):
+            self.missed(task, why)
+
+    def finished(self, index: tuple[int, ...]) -> None:
+        """Report the missed states that the finished place lacks, given its source indices."""
+        for part in self._reconstruction[1:]:
+            self._check_missed(part, index)
 
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
@@ -236,7 +247,7 @@ class GrowingPlace:
                 if any(len(after.waiting) > MOST_WAITING for after in self._after(part)[:1]):
                     return
                 part.state, part.left = part.waiting.popleft(), deque(part.stages)
-                self._check_missed(part)
+                self._check_missed(part, part.state.index)
                 if len(part.waiting) == MOST_WAITING and part is not self._parts[0]:
                     self._advance(self._parts[self._parts.index(part) - 1])
             elif part.left:
@@ -246,11 +257,11 @@ class GrowingPlace:
             else:
                 self._leave(part)
 
-    def _check_missed(self, part: _Part) -> None:
-        """Report a lost state unless the one that a part begins continues it."""
+    def _check_missed(self, part: _Part, following: tuple[int, ...]) -> None:
+        """Report a state that a part has missed, unless the following one continues it."""
         if part.missed is not None:
             (stage, index, failure), part.missed = part.missed, None
-            if not keeps_beginning(index, part.state.index):
+            if not keeps_beginning(index, following):
                 self._decisions.append(PlaceCutShort(self.info, stage, failure))
 
     def _offer(self, part: _Part, stage: StageState) -> None:

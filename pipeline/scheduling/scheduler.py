@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import replace
 
-from pipeline.contract import Source
+from pipeline.contract import Source, Stage
 from pipeline.errors import Reel3dError
 from pipeline.scheduling.admission import Admission
 from pipeline.scheduling.backend import (
@@ -358,6 +358,11 @@ class Scheduler:
             if isinstance(outcome, Processed) and grown and task.item is not None:
                 dataflow.growing.add(task.item, outputs, outcome.index)
                 outputs = {}
+            elif isinstance(outcome, Processed) and stage.kind == "whole_stream":
+                if outcome.index:
+                    dataflow.growing.finished(outcome.index)
+                link = stage.planned.link
+                stage.measured |= bool(link.ports.makes) and link.stage.finish is Stage.finish
             if isinstance(outcome, Processed) and outcome.snapshot_saved:
                 dataflow.snapshot_saved(stage, task.place)
             elif stage.kind == "stateful" and task.kind == "process":
@@ -407,7 +412,7 @@ class Scheduler:
         if result.meters:
             # Tasks that were in flight when a stage was given up are ignored.
             stages = [s for s in stream.dataflow.stages if not (s.finalized or s.stopped)]
-            planned = {stage.name: stage.planned for stage in stages}
+            planned = {stage.name: stage.planned for stage in stages if not stage.measured}
             if not stream.dataflow.source_stage.finalized:
                 planned[stream.dataflow.decode.name] = stream.dataflow.decode
             for name in planned.keys() & result.meters.keys():

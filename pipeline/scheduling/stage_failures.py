@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable
 
 from pipeline.contract import Loss
+from pipeline.contract.places import CUT_SHORT
 from pipeline.errors import NAMED, OutputError, PartNotMade, Reel3dError
 from pipeline.scheduling.admission import Admission
 from pipeline.scheduling.backend import TaskResult
@@ -71,7 +72,7 @@ class StageFailures:
         """Report that such a state, or one on which a stage failed, was the last of its place."""
         stage.planned.tainted = True
         why, detail = (LOST, "") if failure is None else (failure.why, failure.detail)
-        stage.lost.append(Loss(what="the end of an earlier place", why=why, detail=detail))
+        stage.lost.append(Loss(what=CUT_SHORT, why=why, detail=detail))
         stream.hooks.on_reported(stage.name, stage.lost[-1])
 
     def failed(
@@ -81,6 +82,7 @@ class StageFailures:
         if task is not None and task.kind == "grow" and failure.kind == PartNotMade.__name__:
             loss = Loss(what=stage.planned.makes_shown, why=failure.text)
             stream.hooks.on_not_yet(stage.name, loss)
+            stream.dataflow.growing.not_made(task, loss)
             stream.dataflow.grown(task, {})
             return
         one_clip = task is not None and stage.kind == "clip" and task.kind == "process"

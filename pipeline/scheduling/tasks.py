@@ -120,6 +120,9 @@ class StageState:
     """[stateful] Places that are given up because they crash its worker."""
     forgetful: bool = False
     """[stateful] Whether it does not support snapshots."""
+    measured: bool = False
+    """[whole_stream] Whether its meter is final. A worker that is started later to make a lost
+    message again has that of its snapshot."""
     out: int = 0
     """[stateful] Number of tasks that are queued or run."""
     next_sequence: int = 0

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes, Loss
-from pipeline.contract.places import JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
+from pipeline.contract.places import CUT_SHORT, JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
@@ -250,7 +250,10 @@ def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) 
 
     Saved messages hold only the last stretch, and no unfinished place.
     """
-    due = [p for p in planned_stages if p.link.stage.archives and not folder.done(p.name, p.key)]
+    losses = (loss for entry in folder.entries.values() for loss in entry.meter.losses)
+    cut_short = any(loss.what == CUT_SHORT for loss in losses) and not is_live(folder.path)
+    archives = (p for p in planned_stages if p.link.stage.archives)
+    due = [p for p in archives if cut_short or not folder.done(p.name, p.key)]
     if not _removes_places(due, folder):
         return
     for planned in planned_stages:

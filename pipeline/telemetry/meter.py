@@ -10,7 +10,8 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from pipeline.contract import Artifact, Event, Loss, Metric, Warn
+from pipeline.contract import Artifact, Event, Loss, Metric, Places, Views, Warn
+from pipeline.contract.places import BEGINNING, keeps_beginning
 
 __all__ = ["Meter", "add_loss", "forget_peak", "peak_memory_bytes"]
 
@@ -18,6 +19,8 @@ MOST_POINTS = 500
 """Number of points of a curve from which it is thinned, so that memory stays flat."""
 MOST_LOSSES = 1000
 """Number of losses of a stage that are listed one by one; a camera can lose a clip every second."""
+MOST_LASTING = 20
+"""Number of lasting warnings up to which those about earlier places are added."""
 
 
 @dataclass
@@ -37,6 +40,10 @@ class Meter:
     """Points [working time in s, value] of metrics that were measured repeatedly."""
     artifacts: dict[str, str] = field(default_factory=dict[str, str])
     """Path of each artifact to its kind."""
+    beginning: list[int] = field(default_factory=list[int])
+    """Source indices of the first views of the growing place that the warnings are about."""
+    span: str = ""
+    """Its times, as text."""
 
     def take(self, event: Event) -> None:
         """Record a warning, a loss or a metric; repeated warnings count once."""
@@ -55,6 +62,22 @@ class Meter:
             self.metrics[event.name] = event.value
         elif isinstance(event, Artifact):
             self.artifacts[event.path] = event.kind
+
+    def keep_warnings_if_left(self, views: Views | Places | None) -> None:
+        """Keep the warnings about a place if the views of the next call do not continue it."""
+        given = views.messages if isinstance(views, Places) else (views,)
+        places = [one for one in given if isinstance(one, Views)]
+        if self.beginning and not any(
+            keeps_beginning(self.beginning, one.index.tolist(), one.dropped_before)
+            for one in places
+        ):
+            new = [text for text in self.warnings if text not in self.lasting]
+            room = max(MOST_LASTING - len(self.lasting), 0)
+            self.lasting += [f"in the earlier place of {self.span}, {text}" for text in new[:room]]
+        self.beginning, self.span = [], ""
+        if isinstance(views, Views) and views.growing and len(views.index) >= BEGINNING:
+            self.beginning = views.index[:BEGINNING].tolist()
+            self.span = f"{views.pts_ns[0] / 1e9:.1f}-{views.pts_ns[-1] / 1e9:.1f} s"
 
     def forget_reports(self) -> None:
         """Drop the warnings, losses and metrics that a later call reports again."""

@@ -20,6 +20,7 @@ from pipeline.contract import (
     Actions,
     Array,
     Context,
+    DepthMaps,
     Event,
     Keyframes,
     Message,
@@ -236,7 +237,7 @@ class StageHost:
             case ProcessItem():
                 self._check_sequence(request)
                 given = _unpacked(request.messages, arrays)
-                self._begin_call(request)
+                self._begin_call(request, given)
                 messages = self._process(request, given)
                 if self._own:
                     self._collect_events(request, messages)
@@ -249,10 +250,12 @@ class StageHost:
                     improving=any(getattr(message, "improving", False) for message in messages),
                 )
 
-    def _begin_call(self, request: ProcessItem) -> None:
+    def _begin_call(self, request: ProcessItem, given: dict[str, Message | Places]) -> None:
         meter = self._meters[request.stage]
         meter.items += 1
         self._delay_s = request.delay_s
+        if self._own and DepthMaps in ports(type(self._stages[request.stage])).makes:
+            meter.keep_warnings_if_left(by_type(given.values()).get(Views))
         if request.stage in self._growing:
             # Only what is reported about the latest state of a place counts.
             meter.forget_reports()

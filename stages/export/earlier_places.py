@@ -92,10 +92,13 @@ class Model(Stage[Config]):
         again = [other for other, some in earlier.items() if continued(some)]
         finished = None if views.growing else Stretch.of(views, points)
         with disk_errors(folder):
-            if here and not continued(here) and here not in earlier.values():
-                _keep(folder, root)
+            if here and not continued(here):
+                if here not in earlier.values():
+                    _keep(folder, root)
+                if points is None:
+                    _remove(folder, *SURFACE_FILES)
             if here and index.isdisjoint(here):
-                _remove(folder, *SPLAT_FILES, *(SURFACE_FILES if points is None else ()))
+                _remove(folder, *SPLAT_FILES)
                 here = set[int]()
             if here and views.growing and max(index) < max(here) and continued(here):
                 # Its splats have been trained on views that were wrong.
@@ -136,7 +139,7 @@ class Model(Stage[Config]):
             named = ", ".join(paths) if len(paths) <= 3 else f"{paths[0]} and {len(paths) - 1} more"
             self.warn(
                 f"{named}: not part of a finished place; kept as it was when the camera left it, "
-                "without the final checks"
+                "with its own axes and scale and without the final checks"
             )
 
     def _join(self, last: Stretch, root: Path) -> None:

@@ -43,8 +43,8 @@ the flow to the next sampled frame, in px of the sampled frames; null where ther
 
 SCHEMA = pa.schema([*PASSING, pa.field("keyframe", pa.bool_(), nullable=False)])
 """Schema of the file; `keyframe` is true for frames selected for reconstruction, which may change
-until the end. On a long way, it is only true for those of the newest stretch; the cluster runner
-sets it when the stream ends."""
+until the end. The cluster runner sets it when the stream ends, and on a long way only for those of
+the last stretch."""
 
 UTC = pa.field("utc", pa.timestamp("ms", tz="UTC"), nullable=False)
 """Further column for live sources: the wall-clock time of `pts_s`."""

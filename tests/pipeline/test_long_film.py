@@ -66,35 +66,49 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
     assert "only the last stretch" in exported.stderr
 
 
+def on_cluster(video: Path, faults: Faults, *, resume: bool) -> faulty_run.FaultyRun:
+    """Return a run of the film into `out/arc` beside it."""
+    source, words = Source(uri=str(video), shown="arc.mp4", name="arc"), "export.flow_video=none"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(faulty_run, "load", lambda file, **options: load(**options))
+        out = video.with_name("out")
+        return faulty_run.FaultyRun(
+            [source], out, faults, *WORDS, words, budget_bytes=1 << 30, resume=resume
+        )
+
+
 @pytest.mark.slow
-def test_a_resume_loses_no_stretch_whose_keyframes_were_dropped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_resume_makes_a_stretch_again_whose_export_was_lost(tmp_path: Path) -> None:
+    video = tmp_path / "arc.mp4"
+    filmed(video)
+    first = on_cluster(video, Faults(), resume=False)
+    (stream,) = first.streams
+    (points,) = (one for one in stream.dataflow.stages if one.name == "export/points")
+    first.scheduler._stage_failures.place_cut_short(stream, points, None)
+    assert first.go()[0].exit_code == 4
+    cloud = earlier_places(tmp_path / "out" / "arc")[0] / "points.ply"
+    written_ns = cloud.stat().st_mtime_ns
+    assert on_cluster(video, Faults(), resume=True).go()[0].exit_code == 0
+    assert cloud.stat().st_mtime_ns > written_ns
+
+
+@pytest.mark.slow
+def test_a_resume_loses_no_stretch_whose_keyframes_were_dropped(tmp_path: Path) -> None:
     """The driver of the cluster runner dies while that stretch waits for its depth."""
     video, out = tmp_path / "arc.mp4", tmp_path / "out"
     filmed(video)
-    monkeypatch.setattr(
-        faulty_run, "load", lambda file, overrides, uri: load(overrides=overrides, uri=uri)
-    )
-
-    def job(*, resume: bool) -> faulty_run.FaultyRun:
-        source = Source(uri=str(video), shown="arc.mp4", name="arc")
-        faults = Faults(slow={"depth/multiview": 5.0, "pose/odometry": 0.5})
-        words = *WORDS, "export.flow_video=none"
-        return faulty_run.FaultyRun(
-            [source], out, faults, *words, budget_bytes=1 << 30, resume=resume
-        )
+    faults = Faults(slow={"depth/multiview": 5.0, "pose/odometry": 0.5})
 
     def has_dropped() -> bool:
         files = out.glob("arc/.reel3d/snapshots/keyframe*/*/[0-9]*.json")
         oldest = min(files, key=lambda file: int(file.stem), default=None)
         return bool(oldest and json.loads(oldest.read_text())["state"]["growing"]["dropped"])
 
-    first = job(resume=False)
+    first = on_cluster(video, faults, resume=False)
     while not has_dropped():
         assert first.scheduler.busy
         first.scheduler.step(2.0)
     first.go(until_s=0)
-    job(resume=True).go()
+    on_cluster(video, faults, resume=True).go()
     time_s = read_trajectory(out / "arc" / "joined" / "trajectory.tum")[0]
     assert np.diff([0, *(FPS * time_s), FRAMES - 1]).max() < 10

@@ -45,7 +45,7 @@ class Coverage:
             elif self._names:
                 self.left_out += [self._names[row] for row in gap]
         self.has_dropped |= len(dropped) > 0
-        if len(dropped) == len(self._pts_ns) >= FEWEST:
+        if len(dropped) == len(self._pts_ns) > 0:
             # The poses were so far behind that the states in between were replaced.
             self._add(dropped[-1] / 1e9, keyframes.pts_ns[0] / 1e9)
         self._pts_ns, self._names = keyframes.pts_ns.copy(), list(keyframes.names)

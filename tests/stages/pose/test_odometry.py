@@ -185,6 +185,13 @@ def test_keyframes_that_never_arrive_are_a_gap(keyframes: Keyframes, first: int)
     assert coverage.gaps == (f"{start_s:.1f}-{end_s:.1f} s" if first > 9 else "")
 
 
+def test_also_after_a_first_state_with_few_keyframes(keyframes: Keyframes) -> None:
+    coverage = Coverage()
+    coverage.update(so_far(keyframes, 2))
+    coverage.update(select(keyframes, keyframes.index >= 13))
+    assert coverage.gaps.endswith(f"-{keyframes.pts_ns[13] / 1e9:.1f} s")
+
+
 def test_a_dropped_image_without_a_pose_is_named(keyframes: Keyframes) -> None:
     named = replace(keyframes, names=tuple(f"{n}.png" for n in range(VIEWS)))
     before, coverage = Coverage(), Coverage()

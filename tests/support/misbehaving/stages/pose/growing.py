@@ -20,8 +20,12 @@ class Config(scripted.Config):
     """Numbers of keyframes with which a state is `archived`."""
     leaves: tuple[int, ...] = ()
     """Numbers of keyframes after which all views get other indices, as those of another place."""
+    leaves_at_end: bool = False
+    """Whether the finished place has other ones too."""
     accident: str = ""
     """What happens with every state of the place, except for the last."""
+    warns: bool = False
+    """Whether it warns of the finished place."""
     finishes: bool = True
     """Whether there is a place when the stream has ended."""
 
@@ -40,9 +44,12 @@ class Model(scripted.Model):
             if self.config.accident:
                 befall(self.config.accident)
             self._states = 3 * self._states + len(keyframes.index)
+        elif self.config.warns:
+            self.warn("finished")
         moved = np.float32(self._states % 1009 if self.config.counts else 0)
         archived = keyframes.growing and len(keyframes.index) in self.config.archived
         place = 1000 * sum(count < len(keyframes.index) for count in self.config.leaves)
+        place += 1000 * (self.config.leaves_at_end and not keyframes.growing)
         return tuple(
             replace(
                 views, points=views.points + moved, index=views.index + place, archived=archived
