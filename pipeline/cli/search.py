@@ -98,7 +98,11 @@ def _search(options: argparse.Namespace, console: Console) -> int:
         _show(answer, console)
     if options.open and answer.moments:
         best = answer.moments[0]
-        webbrowser.open(f"{(best.run / 'report.html').resolve().as_uri()}#t={best.frame_s:.2f}")
+        if (report := best.run / "report.html").is_file():
+            webbrowser.open(f"{report.resolve().as_uri()}#t={best.frame_s:.2f}")
+        else:
+            note = f"{best.run} has no report to open; a run writes it when it ends"
+            console.print(f"[yellow]–[/] {escape(note)}", soft_wrap=True)
     return 0 if answer.moments else NOTHING
 
 

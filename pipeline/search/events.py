@@ -72,10 +72,8 @@ def happenings(run: Run) -> list[Happening]:
         words = {word for part in row["label"].lower().split("-") for word in part.split()}
         if row["kind"] == "object":
             words |= {"object"}
-        one = Happening(
-            start_s, end_s, row["label"], frozenset(words), row["score"] or 0.5, row["track"]
-        )
-        found.append(one)
+        score = 0.5 if row["score"] is None else row["score"]
+        found.append(Happening(start_s, end_s, row["label"], frozenset(words), score, row["track"]))
     tracks = sorted((one for one in found if one.track is not None), key=lambda one: one.start_s)
     longest_s = _longest_track_s(run)
     divided = [one for one in tracks if one.end_s - one.start_s >= longest_s - CONTINUED_S]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -73,23 +74,43 @@ class Moment:
     """A picture of about that time, relative to the run folder."""
 
 
-def moments(run: Path, matches: Sequence[Match], spacing_s: float) -> list[Moment]:
+@dataclass(frozen=True, slots=True)
+class _Group:
+    """Matches that show the same thing, and where it is if that is known."""
+
+    matches: list[Match]
+    place: int | str | None = None
+    position: npt.NDArray[np.float64] | None = None
+
+
+def moments(
+    run: Path,
+    matches: Sequence[Match],
+    spacing_s: float,
+    breaks_s: Sequence[float] = (),
+    during_s: tuple[float, float] = (-np.inf, np.inf),
+) -> list[Moment]:
     """Join matches of one run, the best first.
 
     Args:
         run: The run folder.
         matches: Matching rows, in any order.
         spacing_s: Time between two encoded frames.
+        breaks_s: Times across which no position is carried, ascending.
+        during_s: Start and end of the time searched; other matches only help to locate things.
     """
     gap_s = min(GAP * spacing_s, max(LONGEST_GAP_S, spacing_s))
     found = []
-    for position, thing in _things(matches, gap_s):
-        rows = sorted(thing, key=lambda match: match.start_s)
+    for thing in _things(matches, gap_s, breaks_s):
+        rows = [m for m in thing.matches if m.end_s >= during_s[0] and m.start_s <= during_s[1]]
+        if not rows:
+            continue
+        rows.sort(key=lambda match: match.start_s)
         ends = np.maximum.accumulate([match.end_s for match in rows])
         starts = np.array([match.start_s for match in rows])
         cuts = np.flatnonzero(starts[1:] - ends[:-1] > gap_s) + 1
         for start, end in zip([0, *cuts], [*cuts, len(rows)], strict=True):
-            found.append(_moment(run, rows[start:end], position, spacing_s))
+            found.append(_moment(run, rows[start:end], thing, spacing_s))
     return sorted(found, key=rank)
 
 
@@ -99,11 +120,9 @@ def rank(moment: Moment) -> tuple[float, float]:
     return -moment.score * (1 - chance), moment.start_s
 
 
-def _things(
-    matches: Sequence[Match], gap_s: float
-) -> list[tuple[npt.NDArray[np.float64] | None, list[Match]]]:
-    """Group matches by the thing that they show, with its position if that is known."""
-    groups: list[tuple[npt.NDArray[np.float64] | None, list[Match]]] = []
+def _things(matches: Sequence[Match], gap_s: float, breaks_s: Sequence[float]) -> list[_Group]:
+    """Group matches by the thing that they show."""
+    groups: list[_Group] = []
     grouped: set[int] = set()
     faint = [match for match in matches if match.faint]
     matches = [match for match in matches if not match.faint]
@@ -117,27 +136,30 @@ def _things(
                 for match in faint
                 if match.place == place and match.sighting and shows(match.sighting, thing.position)
             ]
-            groups.append((thing.position, [*(matches[n] for n in mine), *same]))
+            groups.append(_Group([*(matches[n] for n in mine), *same], place, thing.position))
     rest = []
-    located = [len(group) for _, group in groups]
+    located = [len(group.matches) for group in groups]
     others = (match for n, match in enumerate(matches) if n not in grouped)
     for match in sorted(others, key=lambda match: match.start_s):
         # Where the position is not known, the thing seen just before or after is the same. Of the
         # matches that were added so, only the last one can be the nearest.
-        known = ([*group[:n], group[-1]] for (_, group), n in zip(groups, located, strict=True))
-        apart_s = [_apart_s(match, some) for some in known]
+        known = ([*g.matches[:n], g.matches[-1]] for g, n in zip(groups, located, strict=True))
+        after = bisect(breaks_s, match.start_s)
+        start_s = breaks_s[after - 1] if after else -np.inf
+        end_s = breaks_s[after] if after < len(breaks_s) else np.inf
+        unbroken = ([m for m in some if start_s <= m.start_s < end_s] for some in known)
+        apart_s = [_apart_s(match, some) for some in unbroken]
         near = min(apart_s, default=np.inf) <= gap_s
-        (groups[int(np.argmin(apart_s))][1] if near else rest).append(match)
-    return [*groups, (None, rest)] if rest else groups
+        (groups[int(np.argmin(apart_s))].matches if near else rest).append(match)
+    return [*groups, _Group(rest)] if rest else groups
 
 
 def _apart_s(match: Match, thing: Sequence[Match]) -> float:
-    return min(max(m.start_s - match.end_s, match.start_s - m.end_s, 0.0) for m in thing)
+    apart_s = (max(m.start_s - match.end_s, match.start_s - m.end_s, 0.0) for m in thing)
+    return min(apart_s, default=np.inf)
 
 
-def _moment(
-    run: Path, rows: Sequence[Match], position: npt.NDArray[np.float64] | None, spacing_s: float
-) -> Moment:
+def _moment(run: Path, rows: Sequence[Match], thing: _Group, spacing_s: float) -> Moment:
     best = max(rows, key=lambda match: match.score)
     scores = sorted((match.score for match in rows), reverse=True)[:BEST]
     # Each frame stands for the time around it.
@@ -151,6 +173,6 @@ def _moment(
         frame=best.frame,
         frame_s=best.start_s,
         box=best.box,
-        place=None if position is None else best.place,
-        position=None if position is None else tuple(position.tolist()),
+        place=thing.place,
+        position=None if thing.position is None else tuple(thing.position.tolist()),
     )

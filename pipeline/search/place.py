@@ -194,3 +194,15 @@ def cuts_of(run: Run) -> Vector:
     times, shots = (np.asarray(table[name]) for name in ("pts_s", "shot"))
     last = np.flatnonzero(np.diff(shots))
     return (times[last] + times[last + 1]) / 2
+
+
+def breaks_of(run: Run, places: list[Place]) -> Vector:
+    """Return when the camera may have gone elsewhere: cuts and keyframes without a pose, s."""
+    try:
+        table: Any = run.frames
+    except Reel3dError:
+        return np.zeros(0)
+    posed = [place.cameras.index for place in places if place.cameras is not None]
+    index, keyframe, times = (np.asarray(table[name]) for name in ("index", "keyframe", "pts_s"))
+    unposed = keyframe & ~np.isin(index, np.concatenate([index[:0], *posed]))
+    return np.union1d(cuts_of(run), times[unposed])

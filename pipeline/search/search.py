@@ -22,7 +22,7 @@ from pipeline.search.encoders import Encoders, Question
 from pipeline.search.events import Happening, happenings, matching
 from pipeline.search.library import FILE, SCANNED, Index, encoder_of
 from pipeline.search.moments import Match, Moment, moments, rank
-from pipeline.search.place import Place, by_nearness, places_of
+from pipeline.search.place import Place, breaks_of, by_nearness, places_of
 from pipeline.search.things import things
 from pipeline.storage import RunFolder
 
@@ -214,6 +214,12 @@ def _search_run(
     notes: list[str],
 ) -> list[Moment]:
     """Return the moments of one run, the best first."""
+    if filters.near is not None:
+        names = [place.run.place for place in places_of(run)]
+        if filters.place not in names:
+            listed = ", ".join(map(str, names))
+            notes.append(f"{run.folder} has no place {filters.place}, only {listed}")
+            return []
     words = words_of(question.text)
     events, tracks = _Events(run), TrackedObjects(run)
     by_sight: list[Moment] = []
@@ -281,15 +287,17 @@ def _by_sight(
     scores = encoder.scores(rows, query)
     points = _points(rows, scores)
     during = (rows.end_ns / 1e9 >= filters.start_s) & (rows.start_ns / 1e9 <= filters.end_s)
-    sure = during & (scores >= filters.threshold)
+    # Also at other times: a camera that rests has no poses, and located the thing when it moved.
+    sure = scores >= filters.threshold
+    if not (sure & during).any():
+        return []
     chosen = _apart(rows, scores, np.flatnonzero(sure))
-    if len(chosen):
-        faint = np.flatnonzero(during & (scores >= FAINT * filters.threshold) & ~sure)
-        # In the order of the frames, since each is projected once.
-        best = np.sort(faint[np.argsort(-scores[faint], kind="stable")][:MOST_LOCATED])
-        chosen = np.concatenate([chosen, best])
+    faint = np.flatnonzero(during & (scores >= FAINT * filters.threshold) & ~sure)
+    # In the order of the frames, since each is projected once.
+    best = np.sort(faint[np.argsort(-scores[faint], kind="stable")][:MOST_LOCATED])
+    chosen = np.concatenate([chosen, best])
     places = places_of(run)
-    best = chosen[np.argsort(-scores[chosen], kind="stable")][: 2 * MOST_LOCATED]
+    best = chosen[np.lexsort((-scores[chosen], ~during[chosen]))][: 2 * MOST_LOCATED]
     located = set(best.tolist())
     matches = []
     for row in chosen.tolist():
@@ -307,7 +315,8 @@ def _by_sight(
         matches.append(Match(at_s, end_s, score, frame, box, number, sighting, faint=not sure[row]))
     times = np.unique(rows.start_ns) / 1e9
     spacing_s = float(np.median(np.diff(times))) if len(times) > 1 else 1.0
-    return moments(run.folder, matches, spacing_s)
+    breaks_s = breaks_of(run, places).tolist()
+    return moments(run.folder, matches, spacing_s, breaks_s, (filters.start_s, filters.end_s))
 
 
 def _apart(rows: Embeddings, scores: Array, chosen: Array) -> Array:

@@ -11,9 +11,9 @@ from PIL import Image
 
 import pipeline
 from pipeline.ask.evidence import _way
-from pipeline.search import Moment
+from pipeline.search import Filters, Moment, Question, search
 from pipeline.search.pictures import picture_at
-from pipeline.search.place import places_of
+from pipeline.search.place import breaks_of, places_of
 from pipeline.search.search import TrackedObjects, _with_view
 from pipeline.storage import RunFolder
 from tests.support import results
@@ -30,6 +30,7 @@ def with_places(folder: Path, cut_s: float, *times_s: list[float]) -> pipeline.R
         results.export("transforms", folder / f"places/{number}" if number else folder, [(one,)])
     pts_s = np.arange(1100) / 100
     table = {"index": np.arange(1100), "pts_s": pts_s, "shot": (pts_s >= cut_s).astype(np.int32)}
+    table["keyframe"] = np.isin(table["index"], [100, 150, 300])
     pq.write_table(pa.table(table), folder / "frames.parquet")
     RunFolder(folder).complete({"artifacts": [], "stages": []})
     return pipeline.open(folder)
@@ -135,3 +136,16 @@ def test_an_object_that_moves_in_one_place_does_not_rest_in_another(
     moment = Moment(run=tmp_path, start_s=1, end_s=9, score=1, frame_s=1.2)
     assert TrackedObjects(run).located(moment, 1).position == pytest.approx(point[:3], abs=0.01)
     assert TrackedObjects(run).located(replace(moment, frame_s=5.2), 1).position is None
+
+
+def test_the_camera_may_be_elsewhere_after_a_cut_and_a_keyframe_without_a_pose(
+    tmp_path: Path,
+) -> None:
+    run = with_places(tmp_path, 5, [1, 1.2], [1.5, 2])
+    assert breaks_of(run, places_of(run)) == pytest.approx([3, 4.995])
+
+
+def test_a_place_that_does_not_exist_is_named(tmp_path: Path) -> None:
+    with_places(tmp_path, 5, [1, 1.2], [1.5, 2])
+    answer = search([tmp_path], Question(text="red"), Filters(near=(0, 0, 0), place="earlier-9"))
+    assert answer.notes == [f"{tmp_path} has no place earlier-9, only 0, 1"]
