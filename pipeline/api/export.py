@@ -44,11 +44,11 @@ def export(
         folder: The run folder.
         choices: Exporters with their options.
         report: Receives warnings and progress.
-        instead: Messages to write instead of the saved ones of the same type.
+        instead: Messages that replace the saved ones of the same type, also for later exports.
 
     Raises:
         UsageError: The folder holds no complete run, or not what a format needs.
-        PartNotMade: A format cannot hold the result.
+        PartNotMade: No format can hold the result; if only some cannot, these are `losses`.
         OutputError: The folder cannot be written, or another process is working on it.
     """
     RunFolder.finished(folder)
@@ -56,8 +56,17 @@ def export(
     try:
         done = Exported()
         given = {type(message): message for message in instead}
+        failures: list[PartNotMade] = []
         for choice in choices:
-            _write(opened, choice, given, done, report)
+            try:
+                _write(opened, choice, given, done, report)
+            except PartNotMade as error:
+                failures.append(error)
+        if failures and not done.files:
+            raise failures[0]
+        done.losses += map(str, failures)
+        for message in given.values():
+            opened.keep_instead(message)
         return done
     finally:
         opened.close()

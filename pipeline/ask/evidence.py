@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import io
+from collections import Counter
 from dataclasses import dataclass
+from itertools import zip_longest
 from typing import Any
 
 import numpy as np
@@ -19,7 +21,11 @@ from pipeline.search.place import Place, places_of
 __all__ = ["RunEvidence", "evidence"]
 
 MOST_EVENTS = 120
-"""Number of events that are listed; of more, the longest."""
+"""Number of events that are listed; of more, the longest of each label."""
+MOST_LABELS = 40
+"""Number of labels whose events are counted then."""
+SEAM_S = 0.05
+"""Longest time between two parts of one event; a camera reports long ones in parts."""
 MOST_GAPS = 10
 """Number of absences from a place that are listed."""
 MOST_OBJECTS = 60
@@ -59,9 +65,8 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
     spans = [(0.0, duration_s)]
     events = run.events.to_pylist() if "events" in run.parts else []
     if len(events) > MOST_EVENTS:
-        events = sorted(events, key=lambda e: e["start_s"] - e["end_s"])[:MOST_EVENTS]
-        events.sort(key=lambda event: event["start_s"])
-        lines.append(f"Of its events, the {MOST_EVENTS} longest are listed.")
+        events, note = _shortened(events)
+        lines += note
     lines.append("Events (what the camera did, cuts, objects and actions):")
     for event in events:
         track = "" if event["track"] is None else f", object number {event['track']}"
@@ -92,6 +97,32 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
         pictures=tuple((f"Picture at {at_s:.1f} s:", jpeg) for at_s, jpeg in pictures),
         duration_s=duration_s,
     )
+
+
+def _shortened(events: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return at most `MOST_EVENTS` events, and the lines that say what is left out."""
+    by_label: dict[str, list[dict[str, Any]]] = {}
+    last: dict[tuple[str, int | None], dict[str, Any]] = {}
+    for event in sorted(events, key=lambda event: event["start_s"]):
+        shot = event["kind"] == "shot"
+        label = "shot" if shot else f"{event['kind']}: {event['label']}"
+        before = last.get((label, event["track"]))
+        if before and not shot and event["start_s"] - before["end_s"] <= SEAM_S:
+            before["end_s"] = max(before["end_s"], event["end_s"])
+        else:
+            last[label, event["track"]] = event
+            by_label.setdefault(label, []).append(event)
+    longest = (sorted(some, key=lambda e: e["start_s"] - e["end_s"]) for some in by_label.values())
+    in_turn = [event for turn in zip_longest(*longest) for event in turn if event]
+    listed = sorted(in_turn[:MOST_EVENTS], key=lambda event: event["start_s"])
+    if len(listed) == len(in_turn):
+        return listed, []
+    counts = Counter({label: len(some) for label, some in by_label.items()})
+    counted = "; ".join(f"{count} of {label}" for label, count in counts.most_common(MOST_LABELS))
+    return listed, [
+        f"Of its {len(in_turn)} events, only the {MOST_EVENTS} longest are listed, of each label "
+        f"in turn. In all, there are {counted}."
+    ]
 
 
 def _span(event: dict[str, Any]) -> str:

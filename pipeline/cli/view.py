@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -156,5 +157,6 @@ def _advice(address: str) -> str:
     host, ssh_port = remote[2:]
     user = f"{os.environ['USER']}@" if os.environ.get("USER") else ""
     at = f" -p {ssh_port}" if ssh_port != "22" else ""
-    forward = f"{parts.port}:127.0.0.1:{parts.port}"
+    target = "[::1]" if parts.hostname == "::1" else "127.0.0.1"
+    forward = shlex.quote(f"{parts.port}:{target}:{parts.port}")
     return f"on your own computer, first: ssh -N -L {forward}{at} {user}{host}\n{advice}"

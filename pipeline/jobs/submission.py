@@ -67,6 +67,14 @@ class Order:
     runner: tuple[str, ...]
     """Arguments of `run` that choose the runner."""
 
+    def __post_init__(self) -> None:
+        """Refuse cameras together with files: canceling finishes the ones and stops the others."""
+        if len({is_camera(source) for source in self.sources}) > 1:
+            raise UsageError(
+                "a job takes either cameras or files, since canceling it finishes the run of a "
+                "camera and interrupts that of a file; submit them as two jobs"
+            )
+
     @property
     def line(self) -> str:
         """The command line for the cluster's shell.
@@ -95,7 +103,7 @@ class Order:
 
     @property
     def live(self) -> bool:
-        """Whether all sources are cameras; files would keep a canceled job running."""
+        """Whether the sources are cameras."""
         return all(map(is_camera, self.sources))
 
     @property

@@ -467,12 +467,19 @@ class RunFolder:
 
     def last_kept(self, kind: type) -> Message | Places | None:
         """Read the last saved message of a type; None if there is none or it was deleted."""
-        found = None
-        for entry in self.entries.values():
-            for file in entry.kept:
-                if f".{kind.__name__}." in file and (self._state / file).is_file():
-                    found = file
-        return None if found is None else self.kept(found)
+        files = [file for _, file in self._kept_files(kind)]
+        return self.kept(files[-1]) if files else None
+
+    def keep_instead(self, message: Message) -> None:
+        """Replace the last saved message of the same type, if there is one."""
+        for name, _ in self._kept_files(type(message))[-1:]:
+            self.keep(name, self.entries[name].key, message)
+
+    def _kept_files(self, kind: type) -> list[tuple[str, str]]:
+        """Return the stage and the file of each saved message of a type."""
+        listed = ((name, file) for name, entry in self.entries.items() for file in entry.kept)
+        typed = ((name, file) for name, file in listed if f".{kind.__name__}." in file)
+        return [(name, file) for name, file in typed if (self._state / file).is_file()]
 
     def kept_arrays(
         self, kind: type[Message], *names: str, place: int = 0
@@ -483,12 +490,10 @@ class RunFolder:
             The arrays by name, or None if no such message was saved or it was deleted.
         """
         prefix = f"{place}." if place else ""
-        for entry in self.entries.values():
-            for file in entry.kept:
-                if f".{kind.__name__}." in file and (self._state / file).is_file():
-                    with np.load(self._state / file, allow_pickle=False) as archive:
-                        if all(prefix + name in archive.files for name in names):
-                            return {name: archive[prefix + name] for name in names}
+        for _, file in self._kept_files(kind):
+            with np.load(self._state / file, allow_pickle=False) as archive:
+                if all(prefix + name in archive.files for name in names):
+                    return {name: archive[prefix + name] for name in names}
         return None
 
     def describe(self, path: str, kind: str, only: Collection[str] | None = None) -> dict[str, Any]:

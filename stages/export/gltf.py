@@ -25,6 +25,8 @@ NAME = "scene.glb"
 POINTS, TRIANGLES = 0, 4
 SHIFT_PX = 1.0
 """Distance of the principal point from the center of the image that is not mentioned."""
+EXACT_S = 2.0**14
+"""Time up to which float32, the only type of glTF for it, is exact to a millisecond."""
 
 
 class Config(Options):
@@ -125,8 +127,12 @@ def _perspective(K: Array, cameras: SceneCameras) -> dict[str, float]:
 
 
 def _animate(glb: GlbWriter, node: int, cameras: SceneCameras, quats: Array) -> None:
-    """Move a node along the cameras, in the time of the film."""
-    time_s, first = np.unique(cameras.time_s.astype(np.float32), return_index=True)
+    """Move a node along the cameras, in the time of the film.
+
+    After `EXACT_S`, it begins at 0 instead, and `extras.start_s` is the time of its first camera.
+    """
+    start_s = float(cameras.time_s.min()) if cameras.time_s.max() > EXACT_S else 0.0
+    time_s, first = np.unique((cameras.time_s - start_s).astype(np.float32), return_index=True)
     if len(time_s) < 2:
         return
     quats = quats[first]
@@ -151,4 +157,5 @@ def _animate(glb: GlbWriter, node: int, cameras: SceneCameras, quats: Array) -> 
         {"sampler": n, "target": {"node": node, "path": moved}}
         for n, moved in enumerate(("translation", "rotation"))
     ]
-    glb.add("animations", name="path", samplers=samplers, channels=channels)
+    extras = {"extras": {"start_s": start_s}} if start_s else {}
+    glb.add("animations", name="path", samplers=samplers, channels=channels, **extras)

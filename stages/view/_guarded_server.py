@@ -42,10 +42,12 @@ def listen(host: str, port: int) -> socket.socket:
         UsageError: The host is not an address of this computer, or no port is free.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    # The name of this computer, which the address then has, may stand for IPv4 only.
+    both = host == "::" and socket.has_dualstack_ipv6()
     last = min(port + PORTS, 65536) - 1
     for candidate in range(port, last + 1):
         try:
-            return socket.create_server((host, candidate), family=family)
+            return socket.create_server((host, candidate), family=family, dualstack_ipv6=both)
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 continue

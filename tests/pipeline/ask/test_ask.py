@@ -235,3 +235,16 @@ def test_objects_at_rest_are_part_of_what_is_known(tmp_path: Path) -> None:
     known = evidence(pipeline.open(folder), "", most_pictures=0)
     assert "chair at (0.1, 0.2, 3.0), seen [0.1-0.2 s]" in known.text
     assert (0.1, 0.2) in known.spans
+
+
+def test_a_day_at_rest_does_not_hide_what_happened(tmp_path: Path) -> None:
+    folder = results.finished(tmp_path / "run")
+    rest = [(300.0 * n, 300.0 * (n + 1), "static", "camera") for n in range(288)]
+    cars = [(400.0 * n, 400.0 * n + 60, "car", "action") for n in range(200)]
+    people = [(4000.0 * n, 4000.0 * n + 2, "person", "action") for n in range(20)]
+    results.export("events", folder, [(results.actions(*sorted(rest + cars + people)),)])
+    text = evidence(pipeline.open(folder), "", most_pictures=0).text
+    assert "[0.0-86400.0 s] camera: static" in text
+    assert text.count("] action: person") == 20
+    assert text.count("] action: car") == 99
+    assert "200 of action: car; 20 of action: person" in text

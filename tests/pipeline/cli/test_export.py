@@ -11,7 +11,7 @@ from pipeline.api.export import export
 from pipeline.ask.evidence import evidence
 from pipeline.cli.main import main
 from pipeline.config import exporters
-from pipeline.errors import UsageError
+from pipeline.errors import PartNotMade, UsageError
 from pipeline.storage import RunFolder
 from tests.support import results
 
@@ -117,3 +117,26 @@ def test_the_images_of_a_finished_run_keep_their_format(tmp_path: Path) -> None:
     assert not (tmp_path / "sparse").exists()
     results.export("transforms", tmp_path, [(results.views(),)], image_format="png")
     assert all(path.suffix == ".jpg" for path in (tmp_path / "images").iterdir())
+
+
+def test_a_format_that_cannot_be_made_does_not_stop_the_others(
+    run: pipeline.Run, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise PartNotMade("too long")
+
+    monkeypatch.setattr("stages.export.events.Model.finish", refuse)
+    assert main(["export", str(run.folder), "--to", "events", "activitynet"]) == 4
+    printed = capsys.readouterr()
+    assert printed.out == f"{run.folder / 'activitynet.json'}\n"
+    assert "too long" in printed.err
+
+
+def test_events_that_were_written_instead_are_exported_from_then_on(
+    run: pipeline.Run, tmp_path: Path
+) -> None:
+    folder = shutil.copytree(run.folder, tmp_path / "run")
+    export(folder, exporters(["events"]), instead=[results.actions((0.2, 0.5, "dog", "action"))])
+    export(folder, exporters(["events", "activitynet"]))
+    for name in ("events.jsonl", "activitynet.json"):
+        assert '"dog"' in (folder / name).read_text()

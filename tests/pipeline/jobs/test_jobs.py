@@ -426,6 +426,11 @@ def test_the_command_line_survives_the_shell() -> None:
         _ = an_order(sources=("/" + "a" * 100,) * 2000).line
 
 
+def test_cameras_and_files_are_separate_jobs() -> None:
+    with pytest.raises(UsageError, match="submit them as two jobs"):
+        an_order(sources=("rtsp://cam/1", "/a.mp4"))
+
+
 def test_a_job_of_cameras_is_set_up_as_watch_is() -> None:
     camera = "rtsp://cam/1"
     assert usual_preset([camera]) == "live"

@@ -117,6 +117,16 @@ def test_the_path_follows_the_film(tmp_path):
         assert np.abs(gltf.matrix(pose) - expected).max() < 1e-6
 
 
+def test_after_weeks_the_path_keeps_all_its_cameras(tmp_path):
+    views, late_s = centered(), 30 * 86_400
+    results.export("gltf", tmp_path, [(replace(views, pts_ns=views.pts_ns + late_s * 10**9),)])
+    gltf = Gltf(tmp_path / "scene.glb")
+    (animation,) = gltf.json["animations"]
+    times_s = gltf.array(animation["samplers"][0]["input"])[:, 0].astype(np.float64)
+    times_s += animation["extras"]["start_s"] - late_s
+    assert times_s == pytest.approx(views.pts_ns / 1e9, abs=1e-4)
+
+
 def test_open3d_reads_the_mesh(tmp_path):
     points = results.points()
     results.export("gltf", tmp_path, [(centered(), points)], points=False)

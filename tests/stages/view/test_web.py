@@ -414,3 +414,9 @@ def test_a_cutaway_is_another_place_also_in_a_compared_run(server, run_folder):
     page.update()
     assert page.compared is not None
     assert page.compared.folder == second
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+def test_all_addresses_of_ipv6_include_those_of_ipv4() -> None:
+    with listen("::", 18300) as listener:
+        socket.create_connection(("127.0.0.1", listener.getsockname()[1]), timeout=5).close()
