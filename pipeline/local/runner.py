@@ -54,6 +54,7 @@ from pipeline.local.items import (
 )
 from pipeline.local.prefetch import Prefetch
 from pipeline.storage import PlannedStage, RunFolder
+from pipeline.storage.plan import taint_archives
 from pipeline.telemetry import LiveWarnings, ProgressListener
 from pipeline.telemetry.meter import add_loss
 from pipeline.worker import (
@@ -436,6 +437,8 @@ class _StageRunner:
         )
         if cut_short := self._missed.before(item):
             self._planned.tainted = True
+            if not self._runner.live:
+                taint_archives(self._runner.planned_stages)
             self._runner.warnings.take(self._planned.name, cut_short)
         if self._growing and time.monotonic() < self._again_at:
             self._missed.note(item)

@@ -47,6 +47,8 @@ class _State:
     """Whether later states may lack its views, so that none replaces it before the splats."""
     index: tuple[int, ...] = ()
     """Source indices of its views; before the poses, of its keyframes."""
+    dropped_before: int = 0
+    """See `Views.dropped_before`."""
 
 
 @dataclass(eq=False)
@@ -144,7 +146,8 @@ class GrowingPlace:
         if part is not None:
             part.repeats |= outcome.improving and not self._ended
             part.state.archived |= outcome.archived
-            part.state.index = outcome.index or part.state.index
+            if outcome.index:
+                part.state.index, part.state.dropped_before = outcome.index, outcome.dropped_before
             part.seconds += seconds
 
     def missed(self, task: Task, failure: Loss | None = None) -> None:
@@ -164,10 +167,10 @@ class GrowingPlace:
         if part and lacks_surface(task.stage.planned.link.ports.makes, len(part.state.index)):
             self.missed(task, why)
 
-    def finished(self, index: tuple[int, ...]) -> None:
-        """Report the missed states that the finished place lacks, given its source indices."""
+    def finished(self, outcome: Processed) -> None:
+        """Report the missed states that the finished place lacks, given its poses' outcome."""
         for part in self._reconstruction[1:]:
-            self._check_missed(part, index)
+            self._check_missed(part, outcome)
 
     def lost(self, task: Task) -> None:
         """Give up the state of a task: its messages were lost with a machine."""
@@ -247,7 +250,7 @@ class GrowingPlace:
                 if any(len(after.waiting) > MOST_WAITING for after in self._after(part)[:1]):
                     return
                 part.state, part.left = part.waiting.popleft(), deque(part.stages)
-                self._check_missed(part, part.state.index)
+                self._check_missed(part, part.state)
                 if len(part.waiting) == MOST_WAITING and part is not self._parts[0]:
                     self._advance(self._parts[self._parts.index(part) - 1])
             elif part.left:
@@ -257,11 +260,11 @@ class GrowingPlace:
             else:
                 self._leave(part)
 
-    def _check_missed(self, part: _Part, following: tuple[int, ...]) -> None:
+    def _check_missed(self, part: _Part, following: _State | Processed) -> None:
         """Report a state that a part has missed, unless the following one continues it."""
         if part.missed is not None:
             (stage, index, failure), part.missed = part.missed, None
-            if not keeps_beginning(index, following):
+            if not keeps_beginning(index, following.index, following.dropped_before):
                 self._decisions.append(PlaceCutShort(self.info, stage, failure))
 
     def _offer(self, part: _Part, stage: StageState) -> None:

@@ -360,7 +360,7 @@ class Scheduler:
                 outputs = {}
             elif isinstance(outcome, Processed) and stage.kind == "whole_stream":
                 if outcome.index:
-                    dataflow.growing.finished(outcome.index)
+                    dataflow.growing.finished(outcome)
                 link = stage.planned.link
                 stage.measured |= bool(link.ports.makes) and link.stage.finish is Stage.finish
             if isinstance(outcome, Processed) and outcome.snapshot_saved:

@@ -19,6 +19,7 @@ from pipeline.scheduling.pools import WorkerPool
 from pipeline.scheduling.streams import Stream
 from pipeline.scheduling.tasks import FINISH, StageState, Task
 from pipeline.scheduling.worker_manager import WorkerManager
+from pipeline.storage.plan import taint_archives
 from pipeline.telemetry.meter import add_loss
 from pipeline.worker import Failed, Failure, Verdict, judge_source, judge_stage
 
@@ -71,6 +72,8 @@ class StageFailures:
     def place_cut_short(self, stream: Stream, stage: StageState, failure: Loss | None) -> None:
         """Report that such a state, or one on which a stage failed, was the last of its place."""
         stage.planned.tainted = True
+        if not stream.dataflow.info.live:
+            taint_archives(one.planned for one in stream.dataflow.stages)
         why, detail = (LOST, "") if failure is None else (failure.why, failure.detail)
         stage.lost.append(Loss(what=CUT_SHORT, why=why, detail=detail))
         stream.hooks.on_reported(stage.name, stage.lost[-1])

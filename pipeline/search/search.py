@@ -287,16 +287,19 @@ def _by_sight(
     scores = encoder.scores(rows, query)
     points = _points(rows, scores)
     during = (rows.end_ns / 1e9 >= filters.start_s) & (rows.start_ns / 1e9 <= filters.end_s)
-    # Also at other times: a camera that rests has no poses, and located the thing when it moved.
     sure = scores >= filters.threshold
     if not (sure & during).any():
         return []
+    places = places_of(run)
+    breaks_s = breaks_of(run, places)
+    # Also at other times: a camera that rests has no poses, and located the thing when it moved.
+    after_break = np.searchsorted(breaks_s, rows.start_ns / 1e9, side="right")
+    sure &= np.isin(after_break, after_break[during])
     chosen = _apart(rows, scores, np.flatnonzero(sure))
     faint = np.flatnonzero(during & (scores >= FAINT * filters.threshold) & ~sure)
     # In the order of the frames, since each is projected once.
     best = np.sort(faint[np.argsort(-scores[faint], kind="stable")][:MOST_LOCATED])
     chosen = np.concatenate([chosen, best])
-    places = places_of(run)
     best = chosen[np.lexsort((-scores[chosen], ~during[chosen]))][: 2 * MOST_LOCATED]
     located = set(best.tolist())
     matches = []
@@ -315,8 +318,8 @@ def _by_sight(
         matches.append(Match(at_s, end_s, score, frame, box, number, sighting, faint=not sure[row]))
     times = np.unique(rows.start_ns) / 1e9
     spacing_s = float(np.median(np.diff(times))) if len(times) > 1 else 1.0
-    breaks_s = breaks_of(run, places).tolist()
-    return moments(run.folder, matches, spacing_s, breaks_s, (filters.start_s, filters.end_s))
+    during_s = filters.start_s, filters.end_s
+    return moments(run.folder, matches, spacing_s, breaks_s.tolist(), during_s)
 
 
 def _apart(rows: Embeddings, scores: Array, chosen: Array) -> Array:

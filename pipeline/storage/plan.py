@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from pipeline.chain import NAMES, Chain, Link
 from pipeline.contract import Keyframes, Loss
-from pipeline.contract.places import CUT_SHORT, JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
+from pipeline.contract.places import JOINED, SPLAT_FILES, SURFACE_FILES, earlier_places
 from pipeline.contract.wall_clock import is_live
 from pipeline.errors import NotResumable
 from pipeline.renamed import current_name
@@ -22,7 +23,7 @@ from pipeline.storage.run_folder import Entry, RunFolder, remove
 from pipeline.telemetry import Meter
 from pipeline.weights import identity_of
 
-__all__ = ["PlannedStage", "growth_keys", "plan", "stream_keys"]
+__all__ = ["PlannedStage", "growth_keys", "plan", "stream_keys", "taint_archives"]
 
 Action = Literal["run", "replay", "skip"]
 
@@ -146,6 +147,12 @@ def plan(chain: Chain, folder: RunFolder, source_hash: str, seed: int) -> list[P
     return planned_stages
 
 
+def taint_archives(planned_stages: Iterable[PlannedStage]) -> None:
+    """Have a resumed run make all places of a file again, since an earlier one is incomplete."""
+    for planned in planned_stages:
+        planned.tainted |= planned.link.stage.archives
+
+
 def growth_keys(planned_stages: list[PlannedStage]) -> list[str]:
     """Return the keys of the stages that make or write a growing place, if there is one."""
     return [p.key for p in planned_stages if p.grows and p.link.part == 1]
@@ -250,10 +257,7 @@ def _forget_last_stretch(planned_stages: list[PlannedStage], folder: RunFolder) 
 
     Saved messages hold only the last stretch, and no unfinished place.
     """
-    losses = (loss for entry in folder.entries.values() for loss in entry.meter.losses)
-    cut_short = any(loss.what == CUT_SHORT for loss in losses) and not is_live(folder.path)
-    archives = (p for p in planned_stages if p.link.stage.archives)
-    due = [p for p in archives if cut_short or not folder.done(p.name, p.key)]
+    due = [p for p in planned_stages if p.link.stage.archives and not folder.done(p.name, p.key)]
     if not _removes_places(due, folder):
         return
     for planned in planned_stages:

@@ -7,6 +7,7 @@ import resource
 import time
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +20,8 @@ MOST_POINTS = 500
 """Number of points of a curve from which it is thinned, so that memory stays flat."""
 MOST_LOSSES = 1000
 """Number of losses of a stage that are listed one by one; a camera can lose a clip every second."""
-MOST_LASTING = 20
-"""Number of lasting warnings up to which those about earlier places are added."""
+MOST_EARLIER = 20
+"""Number of warnings about earlier places that are kept: the newest."""
 
 
 @dataclass
@@ -44,6 +45,8 @@ class Meter:
     """Source indices of the first views of the growing place that the warnings are about."""
     span: str = ""
     """Its times, as text."""
+    earlier: list[tuple[list[int], str]] = field(default_factory=list[tuple[list[int], str]])
+    """Warnings about places that no later one holds, each after the `beginning` of its place."""
 
     def take(self, event: Event) -> None:
         """Record a warning, a loss or a metric; repeated warnings count once."""
@@ -64,16 +67,18 @@ class Meter:
             self.artifacts[event.path] = event.kind
 
     def keep_warnings_if_left(self, views: Views | Places | None) -> None:
-        """Keep the warnings about a place if the views of the next call do not continue it."""
+        """Keep the warnings about a place until the views of a later call continue it."""
         given = views.messages if isinstance(views, Places) else (views,)
         places = [one for one in given if isinstance(one, Views)]
-        if self.beginning and not any(
-            keeps_beginning(self.beginning, one.index.tolist(), one.dropped_before)
-            for one in places
-        ):
-            new = [text for text in self.warnings if text not in self.lasting]
-            room = max(MOST_LASTING - len(self.lasting), 0)
-            self.lasting += [f"in the earlier place of {self.span}, {text}" for text in new[:room]]
+        known = [*self.lasting, *(text for _, text in self.earlier)]
+        new = (text for text in self.warnings if self.beginning and text not in known)
+        self.earlier += [(self.beginning, f"in the earlier place of {self.span}, {x}") for x in new]
+        for one in places:
+            goes_on = partial(
+                keeps_beginning, now=one.index.tolist(), dropped_before=one.dropped_before
+            )
+            self.earlier = [(first, text) for first, text in self.earlier if not goes_on(first)]
+        del self.earlier[:-MOST_EARLIER]
         self.beginning, self.span = [], ""
         if isinstance(views, Views) and views.growing and len(views.index) >= BEGINNING:
             self.beginning = views.index[:BEGINNING].tolist()
@@ -81,7 +86,8 @@ class Meter:
 
     def forget_reports(self) -> None:
         """Drop the warnings, losses and metrics that a later call reports again."""
-        self.warnings, self.losses, self.metrics = list(self.lasting), [], {}
+        self.warnings = [*self.lasting, *(text for _, text in self.earlier)]
+        self.losses, self.metrics = [], {}
 
     def timed(self) -> Timed:
         """Return a context manager that adds the wall time spent inside it."""

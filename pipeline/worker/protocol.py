@@ -269,6 +269,8 @@ class Processed:
     """Whether later states may lack its views, see `Views.archived`."""
     index: tuple[int, ...] = ()
     """Source indices of the keyframes or views of that state; empty if the results hold none."""
+    dropped_before: int = 0
+    """See `Views.dropped_before`; 0 without views."""
     improving: bool = False
     """Whether the same state would give better results next time, see `Splats.improving`."""
 

@@ -247,6 +247,7 @@ class StageHost:
                     growing=any(getattr(message, "growing", False) for message in messages),
                     archived=any(getattr(message, "archived", False) for message in messages),
                     index=tuple(views[-1].index.tolist()) if views else (),
+                    dropped_before=getattr(views[-1], "dropped_before", 0) if views else 0,
                     improving=any(getattr(message, "improving", False) for message in messages),
                 )
 

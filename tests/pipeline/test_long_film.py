@@ -82,7 +82,7 @@ def test_a_resume_makes_a_stretch_again_whose_export_was_lost(tmp_path: Path) ->
     video = tmp_path / "arc.mp4"
     filmed(video)
     first = on_cluster(video, Faults(), resume=False)
-    (stream,) = first.streams
+    (stream,) = first.scheduler.streams
     (points,) = (one for one in stream.dataflow.stages if one.name == "export/points")
     first.scheduler._stage_failures.place_cut_short(stream, points, None)
     assert first.go()[0].exit_code == 4

@@ -22,6 +22,10 @@ class Config(scripted.Config):
     """Numbers of keyframes after which all views get other indices, as those of another place."""
     leaves_at_end: bool = False
     """Whether the finished place has other ones too."""
+    drops_first: int = 0
+    """Number of keyframes after which the first one counts as dropped; 0: never."""
+    returns: bool = False
+    """Whether the finished place has the indices of the first again."""
     accident: str = ""
     """What happens with every state of the place, except for the last."""
     warns: bool = False
@@ -50,9 +54,15 @@ class Model(scripted.Model):
         archived = keyframes.growing and len(keyframes.index) in self.config.archived
         place = 1000 * sum(count < len(keyframes.index) for count in self.config.leaves)
         place += 1000 * (self.config.leaves_at_end and not keyframes.growing)
+        place *= keyframes.growing or not self.config.returns
+        dropped_before = int(0 < self.config.drops_first < len(keyframes.index))
         return tuple(
             replace(
-                views, points=views.points + moved, index=views.index + place, archived=archived
+                views,
+                points=views.points + moved,
+                index=views.index + place,
+                archived=archived,
+                dropped_before=dropped_before,
             )
             for views in super().process(keyframes)
         )
