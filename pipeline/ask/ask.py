@@ -116,11 +116,10 @@ def summarize(model: Chat[Any], prompt: Prompt, known: RunEvidence) -> Summary:
 
 
 def _exists(start_s: float, end_s: float, known: RunEvidence) -> bool:
-    """Return whether a time range lies in the video, and belongs to something that was given."""
-    if end_s > known.duration_s + AROUND_S:
-        return False
-    return any(
-        start - AROUND_S <= start_s and end_s <= end + AROUND_S for start, end in known.spans
+    """Return whether both ends of a time range lie in the video, and in no outage of a camera."""
+    return end_s <= known.duration_s + AROUND_S and all(
+        any(start - AROUND_S <= at_s <= end + AROUND_S for start, end in known.spans)
+        for at_s in (start_s, end_s)
     )
 
 

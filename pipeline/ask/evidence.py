@@ -41,7 +41,7 @@ class RunEvidence:
     text: str
     """One line for each event and moment, with its time."""
     spans: tuple[tuple[float, float], ...]
-    """Start and end of each of them, and of each picture, seconds."""
+    """Start and end of each of them, of each shot and of each picture, seconds."""
     pictures: tuple[tuple[str, bytes], ...]
     """Caption and JPEG."""
     duration_s: float
@@ -62,8 +62,10 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
     lines = [f"The video lasts {duration_s:.1f} s."]
     if run.running:
         lines = [f"The video is still being processed; this is about its first {duration_s:.1f} s."]
-    spans = [(0.0, duration_s)]
     events = run.events.to_pylist() if "events" in run.parts else []
+    spans = [(event["start_s"], event["end_s"]) for event in events if event["kind"] == "shot"]
+    # The last shot is only reported when it ends.
+    spans.append((max((end_s for _, end_s in spans), default=0.0), duration_s))
     if len(events) > MOST_EVENTS:
         events, note = _shortened(events)
         lines += note
@@ -91,6 +93,7 @@ def evidence(run: Run, question: str, most_pictures: int) -> RunEvidence:
             lines += _listed(objects, seen_s)
             spans += [span for spans_of_one in seen_s for span in spans_of_one]
     pictures = _pictures(run, [moment.frame_s for moment in moments], duration_s, most_pictures)
+    spans += [(at_s, at_s) for at_s, _ in pictures]
     return RunEvidence(
         text="\n".join(lines),
         spans=tuple(spans),

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import pipeline
+from pipeline.ask.ask import _exists
 from pipeline.ask.evidence import evidence
 from pipeline.cli.main import main
 from stages.chat import _server
@@ -248,3 +249,12 @@ def test_a_day_at_rest_does_not_hide_what_happened(tmp_path: Path) -> None:
     assert text.count("] action: person") == 20
     assert text.count("] action: car") == 99
     assert "200 of action: car; 20 of action: person" in text
+
+
+def test_a_time_in_an_outage_does_not_exist(tmp_path: Path) -> None:
+    folder = results.finished(tmp_path / "run")
+    shots = results.actions((0.0, 60.0, "shot", "shot"), (900.0, 960.0, "shot", "shot"))
+    results.export("events", folder, [(shots,)])
+    known = evidence(pipeline.open(folder), "", most_pictures=0)
+    cited = [(10, 20), (400, 405), (10, 950)]
+    assert [_exists(*span, known) for span in cited] == [True, False, True]
