@@ -39,8 +39,10 @@ __all__ = [
 
 EXPLAINED_PX = 4.0
 """Maximum distance from the prediction at which COLMAP keeps an observation."""
-CONTRADICTED = 0.5
-"""Share of contradicted matches across a step of the path above which the path jumps there."""
+CONTRADICTED = 0.35
+"""Share of contradicted matches across a step of the path above which the path jumps there.
+Measured on rendered rooms and real clips: at most 0.21 without a jump; 0.44 where two similar rooms
+were taken for one."""
 SQUARE = 1.05
 """Maximum ratio of the horizontal to the vertical focal length for square pixels."""
 SAME_FOCAL = 1.02

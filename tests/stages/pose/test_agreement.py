@@ -87,6 +87,14 @@ def test_a_path_that_jumps_is_named_with_its_time(posed):
     )
 
 
+@pytest.mark.parametrize(("share", "jumps"), [(0.2, False), (0.44, True)])
+def test_similar_rooms_explain_many_of_the_matches_across_a_jump(posed, share, jumps):
+    """Floor and door are where the other room has them; the furniture is not."""
+    furniture = np.arange(POINTS)[:, None] < share * POINTS
+    rays = [ray + 0.1 * furniture * (v >= VIEWS // 2) for v, ray in enumerate(posed.rays)]
+    assert verdict(replace(posed, rays=rays)).jumps == jumps
+
+
 @pytest.mark.parametrize("count", [POINTS, 100])
 def test_a_pattern_in_the_residuals_is_told_from_noise(count):
     found = verdict(bent(passing(count), 0.3))
