@@ -1,7 +1,9 @@
 """A film with more keyframes than are kept: nothing of it is lost."""
 
 import json
+from functools import wraps
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -10,10 +12,11 @@ import pytest
 import pipeline
 from pipeline.config import load
 from pipeline.contract import Source
-from pipeline.contract.places import earlier_places
+from pipeline.contract.places import CUT_SHORT, earlier_places
 from pipeline.errors import PartNotMade
 from stages._formats.ply_reader import read_ply
 from stages._rendering.scene import read_trajectory
+from stages.export import points as export_points
 from tests.pipeline.test_run import Reel3d, stage
 from tests.support import faulty_run
 from tests.support.faulty_backend import Faults
@@ -64,6 +67,30 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
     exported = here("export", out, "--to", "kitti")
     assert exported.returncode == 0, exported.stderr
     assert "only the last stretch" in exported.stderr
+
+
+@pytest.mark.slow
+def test_a_resume_makes_a_stretch_again_whose_export_has_failed(
+    here: Reel3d, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    video, out = tmp_path / "arc.mp4", tmp_path / "out"
+    filmed(video)
+    process = export_points.Model.process
+
+    @wraps(process)
+    def fail(self: export_points.Model, **messages: Any) -> None:
+        if not (out / "joined").exists():
+            raise RuntimeError("no cloud")
+        process(self, **messages)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(export_points.Model, "process", fail)
+        assert here("run", video, "--out", out, *WORDS).returncode == 4
+    assert {loss["what"] for loss in stage(out, "export/points")["losses"]} == {CUT_SHORT}
+    assert here("run", video, "--out", out, "--resume", *WORDS).returncode == 0
+    assert earlier_places(out)
+    for place in earlier_places(out):
+        assert len(read_ply(place / "points.ply").xyz) == len(read_ply(place / "mesh.ply").xyz)
 
 
 def on_cluster(video: Path, faults: Faults, *, resume: bool) -> faulty_run.FaultyRun:

@@ -1,5 +1,6 @@
 """When tracked objects enter and leave."""
 
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -7,7 +8,9 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
+import pipeline
 from pipeline.search.events import happenings
+from tests.support import results
 
 
 def edges(
@@ -47,3 +50,9 @@ def test_in_a_shot_that_goes_on_only_a_short_track_is_known_to_leave(
 def test_other_tracks_that_follow_each_other_are_different_objects(tmp_path: Path) -> None:
     assert len(edges(tmp_path, (5.0, 40.0), (41.0, 50.0), shot_s=90.0)) == 4
     assert len(edges(tmp_path, (5.0, 305.0), (306.0, 320.0), (306.0, 330.0), shot_s=900.0)) == 4
+
+
+def test_a_score_of_zero_is_not_a_missing_one(tmp_path: Path) -> None:
+    folder, pan = results.finished(tmp_path / "run"), results.actions((0, 1, "pan-left", "camera"))
+    results.export("events", folder, [(replace(pan, score=0 * pan.score),)])
+    assert [one.score for one in happenings(pipeline.open(folder))] == [0]

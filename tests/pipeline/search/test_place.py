@@ -11,6 +11,7 @@ from PIL import Image
 
 import pipeline
 from pipeline.ask.evidence import _way
+from pipeline.cli.main import main
 from pipeline.search import Filters, Moment, Question, search
 from pipeline.search.pictures import picture_at
 from pipeline.search.place import breaks_of, places_of
@@ -149,3 +150,15 @@ def test_a_place_that_does_not_exist_is_named(tmp_path: Path) -> None:
     with_places(tmp_path, 5, [1, 1.2], [1.5, 2])
     answer = search([tmp_path], Question(text="red"), Filters(near=(0, 0, 0), place="earlier-9"))
     assert answer.notes == [f"{tmp_path} has no place earlier-9, only 0, 1"]
+
+
+def test_only_a_report_that_exists_is_opened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder, opened = results.finished(tmp_path / "run"), list[str]()
+    monkeypatch.setattr("webbrowser.open", opened.append)
+    assert main(["search", str(folder), "dog", "--open"]) == 0
+    assert "has no report to open" in capsys.readouterr().err
+    (folder / "report.html").touch()
+    assert main(["search", str(folder), "dog", "--open"]) == 0
+    assert [address.rpartition("/")[2] for address in opened] == ["report.html#t=0.40"]

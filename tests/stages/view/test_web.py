@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from pipeline.atomic import write_text
+from pipeline.cli.view import _advice
 from pipeline.contract import Context
 from pipeline.contract.event_feed import FEED, append_to_feed
 from pipeline.contract.recording import NEWEST
@@ -420,3 +421,10 @@ def test_a_cutaway_is_another_place_also_in_a_compared_run(server, run_folder):
 def test_all_addresses_of_ipv6_include_those_of_ipv4() -> None:
     with listen("::", 18300) as listener:
         socket.create_connection(("127.0.0.1", listener.getsockname()[1]), timeout=5).close()
+
+
+def test_the_advice_for_ssh_forwards_to_the_address_of_the_page(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("SSH_CONNECTION", "192.0.2.7 50000 192.0.2.9 22")
+    assert "-L '8080:[::1]:8080' " in _advice("http://[::1]:8080/")
