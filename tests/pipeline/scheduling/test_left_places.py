@@ -9,7 +9,10 @@ import pytest
 from pipeline.config import load
 from pipeline.contract.places import BEGINNING, CUT_SHORT
 from pipeline.lifecycle import run
+from pipeline.scheduling.backend import TaskResult
 from pipeline.telemetry import SilentListener
+from pipeline.telemetry.meter import Meter
+from pipeline.worker import Opened
 from tests.pipeline.scheduling.test_scheduler import GROWING
 from tests.support.faulty_backend import Faults
 from tests.support.faulty_run import FaultyRun, film, outcome
@@ -78,3 +81,17 @@ def test_keyframes_of_a_file_that_never_reach_the_poses_are_a_loss(
     FaultyRun([film(tmp_path)], tmp_path / "out", faults, *GROWING, words).go()
     losses = outcome(tmp_path / "out" / "film")["stages"]["pose/growing"][3]
     assert [what for what, _ in losses] == len(drops) * [CUT_SHORT]
+
+
+def test_a_later_worker_does_not_replace_the_warnings_about_the_finished_place(
+    tmp_path: Path,
+) -> None:
+    job = FaultyRun([film(tmp_path)], tmp_path / "out", None, *GROWING, "pose.warns=true")
+    (stream,) = job.scheduler.streams
+    (pose,) = (one for one in stream.dataflow.stages if one.name == "pose/growing")
+    while not pose.persisting:
+        job.scheduler.step(2.0)
+    job.scheduler._account(stream, TaskResult(outcome=Opened(), meters={pose.name: Meter()}))
+    warnings = list(pose.planned.meter.warnings)
+    job.go()
+    assert warnings == ["finished"]

@@ -295,7 +295,7 @@ def test_a_place_of_a_camera_holds_no_clip_back(dies: float, tmp_path: Path, loc
 
 @pytest.mark.parametrize("name", ["pose/growing", "depth/scripted", "fuse/scripted"])
 def test_a_finished_place_is_lost_before_it_is_saved(name: str, tmp_path: Path, local: Any) -> None:
-    source, words = film(tmp_path), (*GROWING, "pose.counts=true", "pose.warns=true")
+    source, words = film(tmp_path), (*GROWING, "pose.counts=true")
     job = FaultyRun([source], tmp_path / "out", None, *words)
     (maker,) = (one for one in job.streams[0].dataflow.stages if one.name == name)
     while not maker.persisting:
@@ -305,7 +305,6 @@ def test_a_finished_place_is_lost_before_it_is_saved(name: str, tmp_path: Path, 
     assert job.backend.done[name, "process", "film: keyframe/scripted"] == 2
     made = outcome(tmp_path / "out" / "film")
     assert (made["exit"], made["artifacts"]) == (0, local(source, words)["artifacts"])
-    assert made["stages"]["pose/growing"][2] == ["finished"]
 
 
 @pytest.mark.parametrize("ends", [[], ["pose.archived=[4]"], ["pose.leaves=[4]"]])
