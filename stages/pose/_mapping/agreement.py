@@ -41,8 +41,8 @@ EXPLAINED_PX = 4.0
 """Maximum distance from the prediction at which COLMAP keeps an observation."""
 CONTRADICTED = 0.35
 """Share of contradicted matches across a step of the path above which the path jumps there.
-Measured on rendered rooms and real clips: at most 0.21 without a jump; 0.44 where two similar rooms
-were taken for one."""
+Measured on rendered rooms and real clips: at most 0.21 without a jump, but up to 0.38 in the first
+ten views of a place; 0.41 and 0.44 where similar walls or rooms were taken for one."""
 SQUARE = 1.05
 """Maximum ratio of the horizontal to the vertical focal length for square pixels."""
 SAME_FOCAL = 1.02
