@@ -122,6 +122,11 @@ class Link:
         )
 
     @property
+    def finishes(self) -> bool:
+        """Whether it has work to do when the stream ends."""
+        return self.stage.finish is not Stage.finish
+
+    @property
     def keeps(self) -> bool:
         """Whether its outputs are saved for `--resume`."""
         return any(made in STREAM_LEVEL for made in self.ports.makes)

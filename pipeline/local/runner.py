@@ -470,8 +470,7 @@ class _StageRunner:
         if Frames in item and link.part == 0:
             lasts_s = float(item[Frames].pts_ns[-1] - item[Frames].pts_ns[0]) / 1e9
             self._runner.warnings.timed(link.name, time.monotonic() - began, lasts_s)
-        finishes = link.stage.finish is not Stage.finish
-        if not (Frames in link.ports.reads or self._growing or finishes):
+        if not (Frames in link.ports.reads or self._growing or link.finishes):
             # The stage has processed its whole stream, so it has ended, whatever follows.
             self._end_reported = True
             state = self._planned.state if self._stopped else "made"

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import replace
 
-from pipeline.contract import Source, Stage
+from pipeline.contract import Source
 from pipeline.errors import Reel3dError
 from pipeline.scheduling.admission import Admission
 from pipeline.scheduling.backend import (
@@ -362,7 +362,7 @@ class Scheduler:
                 if outcome.index:
                     dataflow.growing.finished(outcome)
                 link = stage.planned.link
-                stage.measured |= bool(link.ports.makes) and link.stage.finish is Stage.finish
+                stage.measured |= bool(link.ports.makes) and not link.finishes
             if isinstance(outcome, Processed) and outcome.snapshot_saved:
                 dataflow.snapshot_saved(stage, task.place)
             elif stage.kind == "stateful" and task.kind == "process":

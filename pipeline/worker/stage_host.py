@@ -94,6 +94,7 @@ class StageHost:
         """Stages whose last call was about a state of a growing place."""
         self._rolls_back: set[str] = set()
         """Stages that `can_roll_back`."""
+        self._makes_depth: set[str] = set()
         self._delay_s = 0.0
         """Of the stream of the last request."""
         self._sequence: dict[str, int] = {}
@@ -129,8 +130,11 @@ class StageHost:
                 stage = find(spec.step, spec.model)(config)
                 self._stages[name], self._specs[name] = stage, spec
                 self._meters[name] = Meter()
-                if can_roll_back(type(stage), ports(type(stage))):
+                wiring = ports(type(stage))
+                if can_roll_back(type(stage), wiring):
                     self._rolls_back.add(name)
+                if DepthMaps in wiring.makes:
+                    self._makes_depth.add(name)
                 own = replace(
                     context,
                     grows=spec.grows,
@@ -255,7 +259,7 @@ class StageHost:
         meter = self._meters[request.stage]
         meter.items += 1
         self._delay_s = request.delay_s
-        if self._own and DepthMaps in ports(type(self._stages[request.stage])).makes:
+        if self._own and request.stage in self._makes_depth:
             meter.keep_warnings_if_left(by_type(given.values()).get(Views))
         if request.stage in self._growing:
             # Only what is reported about the latest state of a place counts.

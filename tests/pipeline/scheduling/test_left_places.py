@@ -52,23 +52,23 @@ def test_a_place_that_is_left_without_depth_is_a_loss(
     assert made["exit"] == 4 * lost
 
 
-def test_also_if_only_the_finished_place_follows(tmp_path: Path) -> None:
+def test_a_missed_state_that_the_finished_place_lacks_is_a_loss(tmp_path: Path) -> None:
     made = in_both_runners(tmp_path, "depth.fails_growing=true", "pose.leaves_at_end=true")
     assert [what for what, _ in made["stages"]["depth/scripted"][3]] == [CUT_SHORT]
 
 
-def test_also_if_the_next_stretch_lacks_only_its_first_views(tmp_path: Path) -> None:
+def test_a_missed_state_whose_first_view_is_dropped_is_a_loss(tmp_path: Path) -> None:
     assert in_both_runners(tmp_path, "depth.fails_at=9", "pose.drops_first=9")["exit"] == 4
 
 
 @pytest.mark.parametrize("leaves", [[], [3], [9]])
-def test_the_last_warnings_about_its_depth_stay(leaves: list[int], tmp_path: Path) -> None:
+def test_warnings_about_the_depth_of_a_left_place_stay(leaves: list[int], tmp_path: Path) -> None:
     made = in_both_runners(tmp_path, "depth.warns=true", f"pose.leaves={leaves}")
     earlier = ["in the earlier place of 0.0-0.6 s, 9 views"] if leaves == [9] else []
     assert made["stages"]["depth/scripted"][2] == [*earlier, f"{CLIPS} views"]
 
 
-def test_they_go_when_a_later_place_holds_it(tmp_path: Path) -> None:
+def test_warnings_about_a_left_place_go_when_it_is_continued(tmp_path: Path) -> None:
     made = in_both_runners(tmp_path, "depth.warns=true", "pose.leaves=[9]", "pose.returns=true")
     assert [text for text in made["stages"]["depth/scripted"][2] if "9 views" in text] == []
 

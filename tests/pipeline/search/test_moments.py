@@ -29,9 +29,9 @@ def test_a_position_names_the_place_in_which_it_was_found() -> None:
     assert found() == [(0, 19.5, 1)]
 
 
-def test_it_is_not_carried_to_where_the_camera_may_be_elsewhere() -> None:
+def test_a_position_is_not_carried_to_where_the_camera_may_be_elsewhere() -> None:
     assert found(breaks_s=[9.5]) == [(0, 9.5, 1), (9.5, 19.5, None)]
 
 
-def test_it_is_known_from_before_the_time_searched() -> None:
+def test_a_position_is_known_from_before_the_time_searched() -> None:
     assert found(during_s=(10, 15)) == [(9.5, 15.5, 1)]

@@ -10,6 +10,7 @@ import threading
 import time
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -22,6 +23,7 @@ from pipeline.errors import UsageError
 from pipeline.search import Filters, Moment, Question, find_runs, search
 from pipeline.search.library import FILE, FOLDER, SCANNED, Index, encoder_of
 from pipeline.search.pictures import picture_at
+from pipeline.search.place import Place
 from pipeline.search.search import TrackedObjects, _with_view
 from pipeline.storage import RunFolder
 from stages._geometry.transforms import align_cameras
@@ -201,6 +203,25 @@ def test_a_place_that_the_camera_has_left_is_searched(
     assert main([*near, "--place", "earlier-2"]) == 0
     assert "(place earlier-2)" in capsys.readouterr().out
     assert main([*near, "--place", "kitchen"]) == main([*near[:3], "--place", "1"]) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("broken", [False, True])
+def test_a_time_without_poses_has_the_position_from_before_unless_a_break_is_between(
+    searched: Searched, monkeypatch: pytest.MonkeyPatch, broken: bool
+) -> None:
+    folder, question = [searched.run.folder], Question(text="a yellow box")
+    whole = max(search(folder, question).moments, key=lambda one: one.end_s - one.start_s)
+    rest_s, look = whole.start_s + 0.7 * (whole.end_s - whole.start_s), Place.look
+
+    def until_rest(place: Place, frame: int, at_s: float, *more: Any) -> Any:
+        return look(place, frame, at_s, *more) if at_s < rest_s else None
+
+    monkeypatch.setattr(Place, "look", until_rest)
+    monkeypatch.setattr("pipeline.search.place.cuts_of", lambda _: np.array(broken * [rest_s]))
+    (part,) = search(folder, question, Filters(start_s=rest_s, end_s=whole.end_s)).moments
+    assert part.frame_s >= rest_s
+    assert (part.position is None) == broken
 
 
 @pytest.mark.slow

@@ -95,7 +95,7 @@ def test_a_place_without_a_surface_does_not_show_that_of_the_last(run):
     assert held(run) == ([*CELLAR], None, None, None)
 
 
-def test_nor_does_a_stretch_that_overlaps_the_last(run):
+def test_an_overlapping_stretch_without_a_surface_does_not_show_that_of_the_last(run):
     write(run, range(13, 19), surface=False, dropped_before=13)
     assert held(run)[1:3] == (None, None)
     assert held(earlier(run)[1]) == ([*HALL], 10, 10, None)

@@ -185,7 +185,7 @@ def test_keyframes_that_never_arrive_are_a_gap(keyframes: Keyframes, first: int)
     assert coverage.gaps == (f"{start_s:.1f}-{end_s:.1f} s" if first > 9 else "")
 
 
-def test_also_after_a_first_state_with_few_keyframes(keyframes: Keyframes) -> None:
+def test_a_gap_after_a_state_of_few_keyframes_is_found(keyframes: Keyframes) -> None:
     coverage = Coverage()
     coverage.update(so_far(keyframes, 2))
     coverage.update(select(keyframes, keyframes.index >= 13))
