@@ -428,6 +428,8 @@ class Keyframes(SensorData):
     velocity: Annotated[Array | None, Spec("float32", "K h w 2")] = None
     """Image motion at the moment of each keyframe, px/s (x right, y down), in a grid of cells that
     covers the image; 0 where it is unknown. None without `Frames.adjacent`."""
+    dropped: Annotated[Array | None, Spec("int64", "D")] = None
+    """`index` of all older keyframes that were dropped from a long way; None if there are none."""
     growing: bool = False
     """Whether the stream goes on: a later message holds these keyframes and new ones."""
     full: bool = False

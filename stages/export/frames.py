@@ -43,8 +43,7 @@ the flow to the next sampled frame, in px of the sampled frames; null where ther
 
 SCHEMA = pa.schema([*PASSING, pa.field("keyframe", pa.bool_(), nullable=False)])
 """Schema of the file; `keyframe` is true for frames selected for reconstruction, which may change
-until the end. The cluster runner sets it when the stream ends, and on a long way only for those of
-the last stretch."""
+until the end. The cluster runner sets it when the stream ends."""
 
 UTC = pa.field("utc", pa.timestamp("ms", tz="UTC"), nullable=False)
 """Further column for live sources: the wall-clock time of `pts_s`."""
@@ -84,9 +83,8 @@ class Model(Stage[Config]):
     ) -> None:
         """Add the frames of a clip that no earlier clip contained, or the selected keyframes."""
         if keyframes is not None:
-            # Those before the first were dropped from a long way, and are in an earlier stretch.
-            dropped = self._keyframes[self._keyframes < keyframes.index[:1].max(initial=0)]
-            self._keyframes = np.concatenate([dropped, keyframes.index])
+            dropped = [] if keyframes.dropped is None else [keyframes.dropped]
+            self._keyframes = np.concatenate([*dropped, keyframes.index])
         if frames is None:
             return
         motion_px = _median_px(motion)

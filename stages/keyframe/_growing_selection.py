@@ -11,6 +11,9 @@ from itertools import pairwise
 from math import inf
 from typing import Any
 
+import numpy as np
+
+from pipeline.contract import Array
 from stages.keyframe._appearance import Appearance, is_familiar
 from stages.keyframe._candidate import CandidateFrame, thinned
 
@@ -73,8 +76,8 @@ class GrowingSelection:
         """Whether the older half is dropped before the next `take` adds any."""
         self.resting = False
         """Whether no keyframe has been added for a while."""
-        self.dropped = 0
-        """Number of keyframes that were dropped."""
+        self.dropped: Array | None = None
+        """See `Keyframes.dropped`."""
         self._last: CandidateFrame | None = None
         """Frame from which the distance to the next keyframe is measured."""
         self._views: list[Appearance] = []
@@ -129,7 +132,7 @@ class GrowingSelection:
             self._changed, self.resting = self._changed or not self.resting, True
         if last is None:
             return frames
-        if len(self.frames) >= self._first or self.dropped:
+        if len(self.frames) >= self._first or self.dropped is not None:
             return [frame for frame in frames if frame.index >= last.index]
         # Frames that were left out must not accumulate.
         gap = range(self.frames[-1].index + 1, last.index if left_out else 0)
@@ -237,8 +240,10 @@ class GrowingSelection:
 
     def _drop_older(self) -> None:
         half = len(self.frames) // 2
+        older = np.array([frame.index for frame in self.frames[:half]], np.int64)
         self._keep(self.frames[half:])
-        self.dropped, self.full = self.dropped + half, False
+        self.dropped = older if self.dropped is None else np.concatenate([self.dropped, older])
+        self.full = False
 
     def _keep(self, frames: list[CandidateFrame]) -> None:
         views = dict(zip(self.frames, self._views, strict=True))

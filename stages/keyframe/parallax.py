@@ -121,7 +121,7 @@ class Model(Stage[Config]):
     """Selection of keyframes by image motion and sharpness."""
 
     scope = "stream"
-    version = 12
+    version = 13
 
     def open(self, context: Context) -> None:
         """Start with an empty stream."""
@@ -195,7 +195,11 @@ class Model(Stage[Config]):
         if not so_far.due():
             return None
         return self._assembler.keyframes(
-            so_far.frames, growing=True, full=so_far.full, resting=so_far.resting
+            so_far.frames,
+            dropped=so_far.dropped,
+            growing=True,
+            full=so_far.full,
+            resting=so_far.resting,
         )
 
     def finish(self) -> Keyframes:
@@ -205,13 +209,13 @@ class Model(Stage[Config]):
         self._end_shot()
         if self.context.grows:
             self._take_growing(self._limit(self._keyframes[0]))
-        kept = self._growing.frames
-        if self._growing.dropped:
-            self.measure(DROPPED, self._growing.dropped)
+        kept, dropped = self._growing.frames, self._growing.dropped
+        if dropped is not None:
+            self.measure(DROPPED, len(dropped))
         elif len(kept) < ENOUGH * self.config.min_keyframes:
             kept = self._thin_to_step()
         self.measure("keyframes_count", len(kept))
-        return self._assembler.keyframes(kept)
+        return self._assembler.keyframes(kept, dropped=dropped)
 
     def _stands_still(self) -> bool:
         """Return whether there are few keyframes, or only those that passing things caused."""
@@ -230,7 +234,7 @@ class Model(Stage[Config]):
                 "there are more keyframes than keyframe.max_keyframes or max_memory_mb allows: "
                 "those that stay are farther apart, and the place is less exact"
             )
-        if growing.dropped and not dropped_before:
+        if growing.dropped is not None and dropped_before is None:
             given = self.config.max_keyframes is not None
             self.warn(
                 f"the camera has seen more than {limit} keyframes can hold: the oldest are dropped "

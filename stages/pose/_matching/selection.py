@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -16,10 +16,11 @@ def select(keyframes: Keyframes, rows: Array) -> Keyframes:
     """Return the selected keyframes; `rows` is bool [K]."""
     if rows.all():
         return keyframes
-    values: dict[str, Any] = {}
-    for field in fields(keyframes):
-        value = getattr(keyframes, field.name)
-        values[field.name] = value[rows] if isinstance(value, np.ndarray) else value
+    values: dict[str, Any] = {
+        name: getattr(keyframes, name)[rows]
+        for name, spec in keyframes.SPEC.items()
+        if spec.shape.startswith("K") and getattr(keyframes, name) is not None
+    }
     if keyframes.names:
         values["names"] = tuple(keyframes.names[row] for row in np.flatnonzero(rows))
-    return Keyframes(**values)
+    return replace(keyframes, **values)

@@ -198,7 +198,10 @@ def test_a_stretch_is_kept_before_the_last_replaces_it(cluster: Cluster, tmp_pat
     source = Source(uri=str(tmp_path / "arc.mp4"), shown="arc.mp4", name="arc")
     words = (*test_long_film.WORDS, "decode.end_s=3.2")
     together(cluster, [(source, tmp_path / "out")], *words, preset=presets()["default"])
-    assert np.loadtxt(tmp_path / "out/joined/trajectory.tum")[0, 0] == 0
+    time_s = np.loadtxt(tmp_path / "out/joined/trajectory.tum")[:, 0]
+    assert time_s[0] == 0
+    frames = pq.read_table(tmp_path / "out/frames.parquet")
+    assert np.isin(time_s, frames.filter(frames["keyframe"])["pts_s"].to_numpy().round(6)).all()
 
 
 @pytest.mark.slow

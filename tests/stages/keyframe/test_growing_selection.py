@@ -172,14 +172,15 @@ def test_the_oldest_are_dropped_instead_of_thinning_twice() -> None:
     frames = walk(np.arange(0, 14, 0.1))
     selection, resumed = selected(drops=True), selected(drops=True)
     selection.take(frames[:30], most=24)
-    assert (selection.thinned, selection.dropped) == (True, False)
+    assert (selection.thinned, selection.dropped) == (True, None)
     while not selection.full:
         selection.take(frames[: selection.frames[-1].index + 2], most=24)
     assert (selection.due(), selection.frames[0].index) == (True, 0), "all are passed on once more"
     resumed.restore(selection.snapshot({frame: n for n, frame in enumerate(frames)}), frames)
+    older = [frame.index for frame in selection.frames[:12]]
     for one in (selection, resumed):
         one.take(frames[: one.frames[-1].index + 2], most=24)
-        assert (one.dropped, one.full) == (12, False)
+        assert (np.asarray(one.dropped).tolist(), one.full) == (older, False)
         for end in range(len(frames)):
             one.take(frames[: end + 1], most=24)
         assert one.due()
