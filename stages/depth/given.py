@@ -10,9 +10,9 @@ from __future__ import annotations
 import numpy as np
 from pydantic import Field
 
-from pipeline.contract import DepthMaps, Options, Stage, Views
+from pipeline.contract import Array, DepthMaps, Options, Stage, Views
 from pipeline.errors import PartNotMade
-from stages.depth._alignment.metric_scale import in_units_of
+from stages.depth._alignment.metric_scale import in_units_of, in_views
 
 __all__ = ["Config", "Model"]
 
@@ -28,14 +28,14 @@ class Config(Options):
 class Model(Stage[Config]):
     """Uses the sensor's depth."""
 
-    version = 3
+    version = 4
     needs_given = "depth"
 
     def process(self, views: Views) -> DepthMaps:
         """Return the sensor's depth in the units of the views, NaN where it has none.
 
         Raises:
-            PartNotMade: The source has no depth, or its scale cannot be estimated.
+            PartNotMade: The source has no usable depth, or its scale cannot be estimated.
         """
         if views.depth is None:
             raise PartNotMade(
@@ -47,11 +47,41 @@ class Model(Stage[Config]):
         if self.config.max_depth_m is not None:
             with np.errstate(invalid="ignore"):
                 depth[depth > self.config.max_depth_m] = np.nan
-        known = np.isfinite(depth)
-        self.measure("depth_known_share", np.count_nonzero(known) / depth.size)
-        if not known.any():
+        empty = np.array([not np.isfinite(one).any() for one in depth])
+        frozen = _frozen(views, views.depth) & ~empty
+        depth[frozen] = np.nan
+        self.measure("depth_known_share", np.count_nonzero(np.isfinite(depth)) / depth.size)
+        if empty.all():
             raise PartNotMade(
                 f"the sensor measured no depth in any of the {len(depth)} views that have a pose"
             )
+        if (empty | frozen).all():
+            raise PartNotMade(
+                "the sensor's depth stays the same while the camera moves: it may have frozen; "
+                "use depth.model=multiview"
+            )
+        if empty.any():
+            self.warn(f"the sensor measured no depth {in_views(views, empty)}")
+        if frozen.any():
+            self.warn(
+                "the sensor's depth stays the same while the camera moves "
+                f"{in_views(views, frozen)} and is left out there: it may have frozen"
+            )
         see = "decode.depth_per_m, and whether depth and color are from the same camera"
         return DepthMaps(depth=in_units_of(views, depth, self, what="the sensor", see=see))
+
+
+def _frozen(views: Views, depth: Array) -> Array:
+    """Return which maps equal that of an adjacent view with another pose and image, bool [K].
+
+    The sparse points do not tell: indoors, such a map is only 1 to 17 % off (median). The first of
+    equal maps counts too, since it may be that of an earlier frame.
+    """
+    frozen = np.zeros(len(depth), np.bool_)
+    for k in range(1, len(depth)):
+        same = (
+            np.array_equal(array[k - 1], array[k], equal_nan=True)
+            for array in (depth, views.T_world_camera, views.images)
+        )
+        frozen[k - 1 : k + 1] |= next(same) and not any(same)
+    return frozen

@@ -13,7 +13,7 @@ from pipeline.contract import Array, Stage, Views
 from pipeline.errors import PartNotMade
 from stages.depth._alignment.align import LEAST_POINTS, Anchors, anchors_of, one_scale, ratios_of
 
-__all__ = ["in_units_of", "units_per_m"]
+__all__ = ["in_units_of", "in_views", "units_per_m"]
 
 Map = npt.NDArray[np.float32]
 
@@ -85,15 +85,19 @@ def units_per_m(
         if not views.growing:
             stage.warn(f"lengths are not in meters: by {what}, one unit is {1 / scale:.4g} m")
     if wrong.any():
-        first_s, last_s = views.pts_ns[wrong][[0, -1]] / 1e9
         stage.warn(
-            f"{what}'s depth contradicts the poses in {wrong.sum()} of {len(wrong)} views "
-            f"({first_s:.1f}-{last_s:.1f} s) and is left out there: a camera may have frozen, or "
-            "the scale of the poses has drifted"
+            f"{what}'s depth contradicts the poses {in_views(views, wrong)} and is left out there: "
+            "a camera may have frozen, or the scale of the poses has drifted"
         )
     if len(fitting):
         _report_agreement([*compress(ratios, ~wrong)], residual, stage, what=what, see=see)
     return np.where(wrong, np.nan, scale)
+
+
+def in_views(views: Views, some: Array) -> str:
+    """Return number and times of some views (bool [K]) for a message."""
+    first_s, last_s = views.pts_ns[some][[0, -1]] / 1e9
+    return f"in {some.sum()} of {len(some)} views ({first_s:.1f}-{last_s:.1f} s)"
 
 
 def _scale(

@@ -103,6 +103,20 @@ def test_depth_that_fits_at_no_scale_is_refused(views: Views) -> None:
         made(dataclasses.replace(resized(views, 2.0), depth=views.depth * factors))
 
 
+def test_a_sensor_that_freezes_or_stops_is_reported(views: Views) -> None:
+    depth = views.depth[[0, 1, 1, 3, 4]]
+    depth[4] = np.nan
+    found, _, (stopped, frozen) = made(dataclasses.replace(views, depth=depth))
+    assert np.isfinite(found).any(axis=(1, 2)).tolist() == [True, False, False, True, False]
+    assert "no depth in 1 of 5 views" in stopped
+    assert "while the camera moves in 2 of 5 views" in frozen
+    always = dataclasses.replace(views, depth=views.depth[[0] * 5])
+    with pytest.raises(PartNotMade, match="may have frozen"):
+        made(always)
+    resting = dataclasses.replace(always, T_world_camera=views.T_world_camera[[0] * 5])
+    assert np.isfinite(made(resting)[0][0]).any()
+
+
 def test_far_depth_may_be_left_out(views: Views) -> None:
     depth, _, _ = made(views, max_depth_m=2.5)
     near = views.depth <= 2.5
