@@ -48,7 +48,9 @@ class Config(PhotometricOptions):
     quality: Literal["standard", "high"] | None = Field(
         None,
         description="of a finished place; high gives sharper edges, and things without features "
-        "far from the rest; unset: standard, or high for a place that has grown",
+        "far from the rest; unset: standard, or high for a place that has grown; with "
+        "pose.model=odometry, it needs pose.refine=true, as do more than "
+        f"{QUICK_NEIGHBORS} neighbors",
     )
 
 
@@ -81,6 +83,11 @@ class Model(Stage[Config]):
             PartNotMade: There are fewer than two views, they are too small, or none has parallax.
         """
         if views.incremental:
+            if self.config.quality and not views.growing:
+                self.warn(
+                    "depth.quality has no effect: the place keeps the depth with which it grew; "
+                    "add pose.refine=true"
+                )
             return DepthMaps(depth=self._growing.update(views, late=self.context.late))
         return DepthMaps(depth=self._estimator(self.config, self._effort(views)).depth(views))
 

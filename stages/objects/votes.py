@@ -19,6 +19,8 @@ __all__ = ["Config", "Model"]
 
 TOUCHING = 3.0
 """Distance, in voxels, up to which points of one object are neighbors."""
+MIN_POINTS, GROWING_MIN_POINTS = 100, 25
+"""The same area: the voxels of a growing place are twice as large."""
 FRAGMENT = 0.05
 """Least number of points of an object, as a share of the largest one with the same label. Smaller
 ones are mostly fragments of objects that are partly hidden."""
@@ -32,8 +34,12 @@ class Config(Options):
     agreement: float = Field(
         0.5, gt=0, le=1, description="share of the views of a point that must agree on its label"
     )
-    min_points: int = Field(
-        100, ge=1, le=1_000_000, description="objects with fewer points are left out"
+    min_points: int | None = Field(
+        None,
+        ge=1,
+        le=1_000_000,
+        description=f"objects with fewer points are left out; unset: {MIN_POINTS}, and "
+        f"{GROWING_MIN_POINTS} in the coarser cloud of a growing place",
     )
     min_views: int = Field(
         3, ge=1, le=1000, description="points that are labeled in fewer views stay unlabeled"
@@ -42,6 +48,8 @@ class Config(Options):
 
 class Model(Stage[Config]):
     """Majority votes over all views."""
+
+    version = 2
 
     def process(self, points: Points, views: Views, depth: DepthMaps) -> Objects | None:
         """Return the objects of a place; None if nothing static is labeled in the stream."""
@@ -53,10 +61,11 @@ class Model(Stage[Config]):
         )
         label, share, named = self._labels(points, views, classes, depth)
         groups: list[Array] = []
+        fewest = self.config.min_points or (GROWING_MIN_POINTS if views.incremental else MIN_POINTS)
         for number in np.unique(label[label > 0]).tolist():
             rows = np.flatnonzero(label == number)
             parts = connected(points.xyz[rows], TOUCHING * points.voxel_size)
-            least = max(self.config.min_points, FRAGMENT * max(map(len, parts)))
+            least = max(fewest, FRAGMENT * max(map(len, parts)))
             groups += [rows[part] for part in parts if len(part) >= least]
         groups.sort(key=lambda rows: (-len(rows), rows[0]))
         point_object = np.full(len(points.xyz), -1, np.int32)

@@ -164,6 +164,13 @@ class Odometry(StructureFromMotion[C]):
                 f"in the last stretch, {start_s:.1f}-{end_s:.1f} s: {error}"
             ) from error
 
+    def _name_left_out(self, keyframes: Keyframes, posed: Array, named: Array) -> None:
+        """Do not report the end of an earlier stretch, with which the last one begins."""
+        if self._coverage.has_dropped:
+            first = np.cumsum(posed) == 0
+            posed = posed | (first & self._coverage.covered(keyframes.pts_ns))
+        super()._name_left_out(keyframes, posed, named)
+
     def _warn_without_place(self, keyframes: Keyframes) -> None:
         """Warn while there are many keyframes and no place, as of a camera that pans on a mount."""
         seen_s = float(keyframes.pts_ns[-1] - keyframes.pts_ns[0]) / 1e9
@@ -206,7 +213,8 @@ class Odometry(StructureFromMotion[C]):
         else:
             due = [model for model in self._models.all if model is not self._models.here]
         for model in sorted(due, key=lambda model: min(model.reg_image_ids())):
-            if not self._coverage.covers(keyframes.pts_ns[np.array(model.reg_image_ids()) - 1]):
+            pts_ns = keyframes.pts_ns[np.array(model.reg_image_ids()) - 1]
+            if not self._coverage.covered(pts_ns).all():
                 return model
         return None
 

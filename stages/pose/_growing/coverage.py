@@ -38,7 +38,7 @@ class Coverage:
     def update(self, keyframes: Keyframes) -> None:
         """Take the keyframes of the next state, and note the gaps among those that were dropped."""
         dropped = self._pts_ns[self._pts_ns < keyframes.pts_ns[0]]
-        missing = np.flatnonzero(~np.isin(dropped, self._covered_ns))
+        missing = np.flatnonzero(~self.covered(dropped))
         for gap in np.split(missing, np.flatnonzero(np.diff(missing) > 1) + 1):
             if len(gap) >= FEWEST:
                 self._add(dropped[gap[0]] / 1e9, dropped[gap[-1]] / 1e9)
@@ -55,9 +55,9 @@ class Coverage:
         """Note that the keyframes of these times were passed on."""
         self._covered_ns = np.union1d(self._covered_ns, pts_ns)
 
-    def covers(self, pts_ns: Array) -> bool:
-        """Return whether the keyframes of these times were all passed on."""
-        return bool(np.isin(pts_ns, self._covered_ns).all())
+    def covered(self, pts_ns: Array) -> Array:
+        """Return which keyframes of these times were passed on, bool [K]."""
+        return np.isin(pts_ns, self._covered_ns)
 
     def snapshot(self) -> list[Any]:
         """Return the state as plain data."""

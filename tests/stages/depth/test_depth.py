@@ -204,8 +204,9 @@ def test_a_plane_ends_where_the_images_contradict_it(
         return near * np.float32(1.03) * (np.arange(near.shape[1]) % 80 < 40)
 
     monkeypatch.setattr("stages.depth._matching.photometric_depth.continued", too_near)
-    depth, _ = made("multiview", dataclasses.replace(views, incremental=True))
+    depth, events = made("multiview", dataclasses.replace(views, incremental=True), quality="high")
     assert compared(depth.depth, views, truck).abs_rel < 0.008
+    assert "depth.quality has no effect" in str(events)
 
 
 class Counter:

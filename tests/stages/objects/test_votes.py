@@ -84,6 +84,20 @@ def test_each_thing_is_one_object_at_its_place(
     assert found.vertex_object.max() == len(found.label) - 1
 
 
+def test_a_growing_place_has_the_small_objects_too(
+    views: Views, depth: DepthMaps, points: Points
+) -> None:
+    usual = located(points, views, depth)
+    assert usual is not None
+    stage = tsdf.Model(tsdf.Config(voxel=0.06))
+    stage.open(Context())
+    growing = dataclasses.replace(views, incremental=True)
+    found = located(stage.process(views=growing, depth=depth), growing, depth)
+    assert found is not None
+    assert sorted(found.label) == sorted(usual.label)
+    assert np.bincount(found.point_object + 1).min() < votes.MIN_POINTS
+
+
 def test_a_minority_of_wrong_labels_changes_nothing(
     views: Views, depth: DepthMaps, points: Points
 ) -> None:

@@ -173,6 +173,13 @@ def test_what_will_be_dropped_is_passed_on_whole_or_reported(keyframes: Keyframe
     start_s, end_s = both.pts_ns[[16, 21]] / 1e9
     lost = [event.what for event in events if isinstance(event, Loss)]
     assert lost == [f"the place at {start_s:.1f}-{end_s:.1f} s"]
+    # The last two images of the first room have their poses in the stretch before.
+    events.clear()
+    restarted.restore(model.snapshot())
+    named = replace(both, names=tuple(map(str, both.index)))
+    restarted.process(select(named, named.index >= 14))
+    lost = [event.what for event in events if isinstance(event, Loss)]
+    assert lost == [f"image {blank}" for blank in range(16, 22)]
 
 
 @pytest.mark.parametrize("first", [9, 13])
