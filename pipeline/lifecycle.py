@@ -108,7 +108,12 @@ def prepare(source: Source, config: RunConfig, out: Path, *, resume: bool = Fals
     folder = RunFolder.create(out, resume=resume, live=config.live)
     try:
         _same_source(folder, source, source_hash)
+        labeled = folder.has_replaced
         planned_stages = plan(chain, folder, source_hash, config.run.seed)
+        if labeled and not folder.has_replaced:
+            log.warning(
+                "the events are made again, without those of `reel3d label`; repeat it afterwards"
+            )
         outdated = [planned.name for planned in planned_stages if planned.outdated]
         if folder.has_old_names and outdated:
             log.warning(

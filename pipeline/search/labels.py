@@ -22,6 +22,8 @@ __all__ = ["label"]
 
 KIND = "action"
 MOST_LABELS = 1000
+WITH_EVENTS = {"report.html": "", "activitynet.json": "activitynet", "recording.rrd": "rerun"}
+"""Other files that hold the events, and their exporters."""
 
 
 def label(folder: Path, labels: Sequence[str], hear: Callable[[str], None]) -> Actions | None:
@@ -55,6 +57,10 @@ def label(folder: Path, labels: Sequence[str], hear: Callable[[str], None]) -> A
     others = _others(run)
     events = others if found is None else Actions.concat([others, found])
     export(folder, exporters(["events"]), instead=[events])
+    if stale := [name for name in WITH_EVENTS if (folder / name).is_file()]:
+        again = " ".join(filter(None, map(WITH_EVENTS.get, stale)))
+        advice = f"; `reel3d export {folder} --to {again}` renews the exports" if again else ""
+        hear(f"the earlier events remain in {', '.join(stale)}{advice}")
     return found
 
 

@@ -59,6 +59,7 @@ RECORDING = "recording.json"
 """File in the state folder of a folder of parts; see `recording.py`."""
 SAMPLE_BYTES = 1 << 16
 SAMPLES = 64
+REPLACED = "replaced_messages_count"
 
 
 @dataclass
@@ -275,6 +276,11 @@ class RunFolder:
         """Whether the saved keyframes are only the last stretch of a long way."""
         return any(entry.meter.metrics.get(DROPPED) for entry in self.entries.values())
 
+    @property
+    def has_replaced(self) -> bool:
+        """Whether a saved message is one of `keep_instead`, which its stage cannot make again."""
+        return any(REPLACED in entry.meter.metrics for entry in self.entries.values())
+
     def advice(self, option: str) -> str:
         """Return how to get a result that needs the source again, with an option that makes it."""
         if is_live(self.path):
@@ -473,7 +479,10 @@ class RunFolder:
     def keep_instead(self, message: Message) -> None:
         """Replace the last saved message of the same type, if there is one."""
         for name, _ in self._kept_files(type(message))[-1:]:
-            self.keep(name, self.entries[name].key, message)
+            entry = self.entries[name]
+            self.keep(name, entry.key, message)
+            entry.meter.metrics[REPLACED] = 1
+            self.record(name, entry)
 
     def _kept_files(self, kind: type) -> list[tuple[str, str]]:
         """Return the stage and the file of each saved message of a type."""

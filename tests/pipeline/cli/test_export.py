@@ -102,6 +102,9 @@ def test_a_resume_keeps_given_events_and_reports_added_files(
     assert again.events["label"].to_pylist() == ["a dog"]
     assert "activitynet.json: added by `reel3d export` and not renewed" in caplog.text
     assert RunFolder(out).facts()["exported"] == ["activitynet.json"]
+    assert "reel3d label" not in caplog.text
+    pipeline.run(short_film, out=out, preset="understand", resume=True, action={"shortest_s": 0.5})
+    assert "without those of `reel3d label`" in caplog.text
 
 
 def test_a_fixed_camera_has_pictures_to_ask_about(run: pipeline.Run) -> None:

@@ -63,7 +63,9 @@ def test_labels_become_events_and_replace_earlier_ones(
     assert (dog["start_s"], dog["end_s"]) == (3.0, 7.0)
     artifacts = [one["path"] for one in pipeline.open(labeled).manifest["artifacts"]]
     assert sorted(artifacts) == ["actions.vtt", "events.jsonl"]
+    (labeled / "activitynet.json").write_text("{}")
     label(labeled, ["cat"], print)
+    assert "the earlier events remain in activitynet.json; " in capsys.readouterr().out
     assert '"dog", "kind": "action"' not in (labeled / "events.jsonl").read_text()
 
 
