@@ -14,6 +14,7 @@ from pydantic import Field
 
 from pipeline.contract import (
     Actions,
+    Array,
     Context,
     DepthMaps,
     Options,
@@ -34,6 +35,7 @@ __all__ = ["Config", "Model"]
 
 NAME = "recording.rrd"
 TIMELINE = "video"
+OBJECTS = "world/camera/image/objects"
 VIEW_DEPENDENT = 15
 """Number of harmonics of degrees 1 to 3."""
 
@@ -186,7 +188,8 @@ class Model(Stage[Config]):
     def _log_objects(self, stream: Any, tracks: Tracks) -> None:
         """Log the boxes of every frame, and none after an object has left."""
         names = dict(zip(tracks.track.tolist(), tracks.label, strict=True))
-        for at_ns in np.unique(tracks.observed_ns).tolist():
+        times_ns = np.unique(tracks.observed_ns)
+        for at_ns in times_ns[self._shows_place(times_ns)].tolist():
             rows = np.flatnonzero(tracks.observed_ns == at_ns)
             stream.set_time(TIMELINE, duration=at_ns / 1e9)
             numbers = tracks.observed_track[rows].tolist()
@@ -195,6 +198,22 @@ class Model(Stage[Config]):
                 array_format=self._rerun.Box2DFormat.XYXY,
                 labels=[f"{names[number]} {number}" for number in numbers],
             )
-            stream.log("world/camera/image/objects", boxes)
-        stream.set_time(TIMELINE, duration=int(tracks.end_ns.max()) / 1e9 + 0.001)
-        stream.log("world/camera/image/objects", self._rerun.Clear(recursive=False))
+            stream.log(OBJECTS, boxes)
+        for end_ns in np.unique(tracks.end_ns).tolist():
+            if not np.any((tracks.start_ns <= end_ns) & (end_ns < tracks.end_ns)):
+                stream.set_time(TIMELINE, duration=end_ns / 1e9 + 0.001)
+                stream.log(OBJECTS, self._rerun.Clear(recursive=False))
+
+    def _shows_place(self, times_ns: Array) -> Array:
+        """Return which times are in a shot with images of the place, bool [N]; all without one."""
+        views = self._latest.get(Views)
+        if views is None:
+            return np.ones(len(times_ns), np.bool_)
+        cuts_ns = sorted(
+            start_ns
+            for message in self._events
+            for start_ns, kind in zip(message.start_ns.tolist(), message.kind, strict=True)
+            if kind == "shot"
+        )
+        wanted, posed = (np.searchsorted(cuts_ns, ns, "right") for ns in (times_ns, views.pts_ns))
+        return np.isin(wanted, posed)

@@ -117,6 +117,18 @@ def test_rerun_records_no_surface_of_an_earlier_state(tmp_path: Path) -> None:
     assert not found & {"/world/points", "/world/camera/depth"}
 
 
+def test_rerun_has_no_boxes_of_what_has_left_or_is_in_another_place(tmp_path: Path) -> None:
+    pytest.importorskip("rerun", reason="Rerun is an extra: pip install 'reel3d[rerun]'")
+    shots = results.actions((0, 50, "shot", "shot"), (50, 90, "shot", "shot"))
+    tracks = results.tracks((1, 2, "dog", 1), (1.5, 3, "cat", 2), (60, 61, "car", 3))
+    results.export("rerun", tmp_path, [(results.views(), shots, tracks)])
+    found, boxes = recorded(tmp_path / "recording.rrd"), "/world/camera/image/objects"
+    labels = {text for _, texts in found[boxes, "Boxes2D:labels"] for text in texts}
+    assert labels == {"dog 1", "cat 2"}
+    cleared = sorted(ns / 1e9 for ns, _ in found[boxes, "Clear:is_recursive"])
+    assert cleared == pytest.approx([3.001, 61.001])
+
+
 def test_rerun_records_everything_on_one_time_line(tmp_path: Path) -> None:
     pytest.importorskip("rerun", reason="Rerun is an extra: pip install 'reel3d[rerun]'")
     views, points, depth = results.views(), results.points(), results.depth_maps()
