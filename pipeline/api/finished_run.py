@@ -19,7 +19,13 @@ from pipeline.api.arrays import CameraArrays, SplatArrays
 from pipeline.api.export import export
 from pipeline.config import exporters
 from pipeline.contract import Context, DepthMaps, Event, Objects, Splats, Views, Warn
-from pipeline.contract.places import earlier_places, folder_of_place, further_places, run_of_place
+from pipeline.contract.places import (
+    earlier_places,
+    folder_of_place,
+    further_places,
+    run_of_place,
+    with_names,
+)
 from pipeline.contract.read_back import PosedCameras, read_back
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
@@ -455,7 +461,7 @@ def open(folder: str | Path, *, or_running: bool = False) -> Run:
     """
     path = Path(folder)
     if (root := run_of_place(path)) != path and path.is_dir():
-        run = open(root, or_running=or_running)
+        run, path = open(root, or_running=or_running), with_names(path)
         return run if path.name == "0" else _place(run, path)
     opened = RunFolder.finished(path, or_running=or_running)
     interrupted, manifest = opened.interrupted, opened.manifest()

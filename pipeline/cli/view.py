@@ -17,7 +17,7 @@ from pipeline.api import open as open_run
 from pipeline.cli.argument_types import whole
 from pipeline.cli.viewer_file import write_viewer_file
 from pipeline.contract import Context, Event, Serving, Warn
-from pipeline.contract.places import EARLIER, JOINED, other_places_note, run_of_place
+from pipeline.contract.places import EARLIER, JOINED, other_places_note, run_of_place, with_names
 from pipeline.contract.recording import newest_part
 from pipeline.contract.stage import options_of
 from pipeline.contract.viewer import VIEW, find_viewer
@@ -127,7 +127,8 @@ def _view(options: argparse.Namespace, console: Console) -> int:
 
 def _is_part(folder: Path) -> bool:
     """Return whether a folder in a run holds a place that `pipeline.open` does not read."""
-    named = folder.name == JOINED or folder.name.startswith(EARLIER)
+    name = with_names(folder).name
+    named = name == JOINED or name.startswith(EARLIER)
     return named and not (folder / "config.yaml").exists()
 
 

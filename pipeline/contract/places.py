@@ -43,6 +43,7 @@ __all__ = [
     "other_places_note",
     "overlaps_at",
     "run_of_place",
+    "with_names",
 ]
 
 PLACE_LEVEL = (Views, DepthMaps, Points, Splats)
@@ -116,9 +117,16 @@ def folder_of_place(place: int | str) -> str:
 
 def run_of_place(folder: Path) -> Path:
     """Return the run folder that holds a further or earlier place; any other folder as it is."""
-    named = folder.parent.name == PLACES and folder.name.removeprefix(EARLIER).isdecimal()
+    full = with_names(folder)
+    named = full.parent.name == PLACES and full.name.removeprefix(EARLIER).isdecimal()
     # A run folder may have any name, and lie in a folder of any name.
-    return folder.parents[1] if named and not (folder / "config.yaml").exists() else folder
+    return full.parents[1] if named and not (full / "config.yaml").exists() else folder
+
+
+def with_names(folder: Path) -> Path:
+    """Return a path that ends with the names of a folder and its parent, unlike `.` or `../1`."""
+    last = folder.parts[-2:]
+    return folder if len(last) == 2 and ".." not in last else folder.resolve()
 
 
 def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: int = 0) -> bool:
@@ -180,11 +188,16 @@ def further_places(folder: Path) -> list[Path]:
 
 
 def other_places_note(folder: Path) -> str:
-    """Return the line that names the further places of a run; empty if there are none."""
-    others = [str(place) for place in further_places(folder)]
-    if not others:
-        return ""
-    return f"this is the largest of {len(others) + 1} places; the others: {', '.join(others)}"
+    """Return the line that names what else of a run there is to see; empty if there is nothing."""
+    notes: list[str] = []
+    if others := [str(place) for place in further_places(folder)]:
+        count = len(others) + 1
+        notes.append(f"this is the largest of {count} places; the others: {', '.join(others)}")
+    if (folder / JOINED).is_dir():
+        notes.append(f"this is the last stretch of a long way; all of it: {folder / JOINED}")
+    elif earlier_places(folder):
+        notes.append(f"what the camera has left is in {folder / PLACES / EARLIER}*")
+    return "; ".join(notes)
 
 
 def earlier_places(folder: Path) -> list[Path]:

@@ -117,6 +117,11 @@ class RunCameras:
         row = self._nearest_row(frame)
         return bool(self._beyond_cut(frame)[row]), abs(int(self.index[row]) - frame)
 
+    def frames_to_next(self, frame: int, side: int) -> int | None:
+        """Return the distance to the next keyframe before (-1) or after (1) a frame in its shot."""
+        steps = side * (self.index[~self._beyond_cut(frame)] - frame)
+        return min(steps[steps >= 0].tolist(), default=None)
+
     def _beyond_cut(self, frame: int) -> npt.NDArray[np.bool_]:
         """Return for each keyframe whether it is of another shot than a frame."""
         shot = np.searchsorted(self.shots, [frame, *self.index], side="right")

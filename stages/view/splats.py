@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
@@ -87,7 +88,11 @@ class Model(Viewer[Config]):
             raise UsageError(f"{out} cannot be written: its folder is a file")
         if self.config.at is not None and suffix == ".mp4":
             raise UsageError("--at renders a single image: name it .png")
-        scene, keyframes = self._read(self._place(newest_part(source)))
+        place, elsewhere = self._place(newest_part(source))
+        scene, keyframes = self._read(place)
+        if keyframes is not None:
+            # A cut between two places may have been missed: poses are not interpolated across it.
+            keyframes = replace(keyframes, shots=tuple(sorted({*keyframes.shots, *elsewhere})))
         size = self._size(keyframes)
         K, T = self._cameras(scene, keyframes, size, still=suffix == ".png")
         if self._all_around:
@@ -123,13 +128,16 @@ class Model(Viewer[Config]):
             )
         return PanoramaRenderer(scene, size, threads=threads)
 
-    def _place(self, source: Path) -> Path:
-        """Return the folder of the place that is nearest to the wanted frame; else `source`."""
+    def _place(self, source: Path) -> tuple[Path, list[int]]:
+        """Return the folder of the place that is nearest to the wanted frame; else `source`.
+
+        Also returns the keyframes of the places that are no stretch of the same way.
+        """
         frame, others = self.config.at, [*further_places(source), *earlier_places(source)]
         if frame is None or not others:
             if note := other_places_note(source):
                 self.warn(note)
-            return source
+            return source, []
         cameras: dict[Path, RunCameras] = {}
         for one in (source, *others):
             if (one / "transforms.json").is_file():
@@ -142,9 +150,22 @@ class Model(Viewer[Config]):
         place = _place_of(frame, cameras)
         if place is None:
             self.warn(f"the shot of frame {frame} has no place: rendering {source}")
+            return source, []
+        own = cameras[place]
+        apart = {
+            other: theirs
+            for other, theirs in cameras.items()
+            if not np.isin(theirs.index, own.index).any()
+        }
+        rival = _rival(frame, own, apart)
+        if rival is not None:
+            self.warn(
+                f"frame {frame} lies between two places without a cut: rendering the nearer one, "
+                f"{place}, but it may show {rival}"
+            )
         elif place != source and (place / SPLATS).is_file():
             self.warn(f"frame {frame} shows another place: rendering {place}")
-        return place or source
+        return place, [index for theirs in apart.values() for index in theirs.index.tolist()]
 
     def _read(self, source: Path) -> tuple[Splats, RunCameras | None]:
         if not source.exists():
@@ -246,6 +267,19 @@ def _turntable(scene: Splats, size: tuple[int, int], count: int) -> tuple[Array,
     """Return cameras on a circle around the center of splats without a run's cameras."""
     view = overview(solid_points(scene).astype(np.float32), None)
     return np.repeat(view.intrinsics(*size)[None], count, axis=0), view.turntable(count)
+
+
+def _rival(frame: int, own: RunCameras, apart: dict[Path, RunCameras]) -> Path | None:
+    """Return the other place whose keyframe is next to a frame on one side, in the same shot."""
+    for side in (-1, 1):
+        steps = {
+            place: step
+            for place, cameras in [(None, own), *apart.items()]
+            if (step := cameras.frames_to_next(frame, side)) is not None
+        }
+        if (place := min(steps, key=steps.__getitem__, default=None)) is not None:
+            return place
+    return None
 
 
 def _place_of(frame: int, cameras: dict[Path, RunCameras]) -> Path | None:

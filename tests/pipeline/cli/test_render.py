@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import chdir
 from dataclasses import replace
 
 import av
@@ -427,6 +428,11 @@ def test_a_cutaway_that_is_no_shot_is_drawn_in_its_own_place(tmp_path, capsys):
             results.export(model, place, [(replace(views, index=index), splats)])
     assert main(["render", str(folder), "--at", "120", str(tmp_path / "a.png")]) == 0
     assert "frame 120 shows another place" in capsys.readouterr().err
+    returns = int(back[views.index > 12][0])
+    assert main(["render", str(folder), "--at", str(returns - 1), str(tmp_path / "a.png")]) == 0
+    said = " ".join(capsys.readouterr().err.split())
+    assert "between two places without a cut" in said
+    assert f"using that of frame {returns}" in said
     (second / "transforms.json").write_text("{")
     assert main(["render", str(folder), "--at", "6", str(tmp_path / "a.png")]) == 0
     assert "is left out" in " ".join(capsys.readouterr().err.split())
@@ -452,5 +458,9 @@ def test_only_the_place_that_a_frame_shows_is_named(tmp_path, capsys):
     assert "another place" not in said(108), "the finished stretch has it too"
     assert "has no splats" in said(1040, code=2)
     assert "the shot of frame 3500 has no place" in said(3500)
+    with chdir(folder / "places/2"):
+        assert main(["render", ".", "--at", "2999", str(tmp_path / "a.png")]) == 0
+    assert main(["render", str(folder), str(tmp_path / "a.png")]) == 0
+    assert "what the camera has left is in" in " ".join(capsys.readouterr().err.split())
     (folder / "splats.ply").unlink()
     assert "another place" in said(108)
