@@ -53,6 +53,11 @@ class MissedStates:
         if self._counts and isinstance(views := item.get(Views), Views):
             self._index, self._failure = views.index.tolist(), failure or self._failure
 
+    @property
+    def last(self) -> bool:
+        """Whether the last state was missed."""
+        return bool(self._index)
+
     def before(self, item: Messages) -> Loss | None:
         """Return the loss if the state before an item was missed, and this one lacks its views."""
         if Views not in item:

@@ -409,7 +409,9 @@ class _StageRunner:
         try:
             for item in items:
                 self._feed(item)
-                yield item
+                # Its files would replace those of a place that has not been kept yet.
+                if not (self._planned.link.stage.archives and self._missed.last and Views in item):
+                    yield item
                 # The next state of a place may take minutes, and as much memory again.
                 del item
             last: Messages = {}

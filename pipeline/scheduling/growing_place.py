@@ -160,6 +160,10 @@ class GrowingPlace:
         elif part in self._reconstruction[1:] or not self.info.live:
             # The poses of a camera report what they miss. A file must not depend on faults.
             part.missed = task.stage, part.state.index, failure
+        if task.stage.planned.link.stage.archives:
+            # Its files would replace those of a place that has not been kept yet.
+            self._release(part.state.messages)
+            part.state.messages.clear()
 
     def not_made(self, task: Task, why: Loss) -> None:
         """Note that a state does not allow what a stage makes; the next one may."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from pipeline.scheduling.backend import Backend, Limits
 from pipeline.scheduling.pools import IDLE_S, Worker, WorkerPool
 from pipeline.scheduling.streams import Stream
@@ -168,6 +170,8 @@ class WorkerManager:
                 if stage.kind in ("stateful", "whole_stream")
             }
             places[dataflow.source_stage.name] = dataflow.produced if dataflow.total is None else -1
+            meters = {stage.name: stage.planned.meter for stage in dataflow.growing.stages}
+            pool.specs = tuple(replace(spec, meter=meters.get(spec.name)) for spec in pool.specs)
         self.backend.start(worker, places)
 
     def detach(self, worker: Worker) -> None:

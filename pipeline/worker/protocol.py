@@ -79,6 +79,8 @@ class StageSpec:
     """See `Context.grows`."""
     preload: bool = False
     """Whether its kernels are loaded when it opens, instead of in its first call."""
+    meter: Meter | None = None
+    """What earlier workers have reported about a growing place."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -156,6 +157,10 @@ class StageHost:
                     stage.compile_kernels()
                 if location is not None and spec.step not in ("decode", "sample"):
                     snapshots[name] = self._restore(name, places.get(name, 0))
+                if spec.meter is not None and spec.meter.items:
+                    # Not every stage has a snapshot, and no later state repeats all that it said.
+                    self._meters[name] = deepcopy(spec.meter)
+                    self._growing.add(name)
             if location is not None and specs and specs[0].step == "decode":
                 name = None
                 decode, sample = (spec.name for spec in specs)

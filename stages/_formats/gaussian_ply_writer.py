@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 
 import numpy as np
@@ -29,12 +30,12 @@ def properties(harmonics: int) -> list[str]:
     ]
 
 
-def write_gaussian_ply(path: Path, splats: Splats) -> None:
+def write_gaussian_ply(path: Path, splats: Splats, comments: Iterable[str] = ()) -> None:
     """Write binary little-endian float32: log scales, logits of the opacity, wxyz.
 
     `f_rest` is channel-major: all of red, then green, then blue. The normals are 0, as 3DGS
     writes them. Two comments say what the layout cannot: whether the Gaussians were trained
-    antialiased, and their blur.
+    antialiased, and their blur; `comments` are further ones.
     """
     names = properties(splats.sh.shape[1])
     header = [
@@ -43,6 +44,7 @@ def write_gaussian_ply(path: Path, splats: Splats) -> None:
         "comment Gaussian splats by reel3d",
         f"comment antialiased {int(splats.antialiased)}",
         f"comment eps2d {EPS2D}",
+        *(f"comment {text}" for text in comments),
         f"element vertex {len(splats.means)}",
         *(f"property float {name}" for name in names),
         "end_header",

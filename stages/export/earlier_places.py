@@ -11,6 +11,7 @@ and of other ways that show the same place.
 
 from __future__ import annotations
 
+import zlib
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -33,6 +34,8 @@ from pipeline.contract.places import (
 )
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.gaussian_ply_writer import write_gaussian_ply
+from stages._formats.objects_json import FILE as OBJECTS
+from stages._formats.ply_header import HEADER_BYTES
 from stages._gaussians.turned_splats import moved_splats
 from stages.export._place_folders import CAMERAS, images_in, keyframes_in
 from stages.export._publish import publish_folder
@@ -191,6 +194,9 @@ class Model(Stage[Config]):
             self.warn(closed.warning)
         cloud = "cloud and" if any(one.points is not None for one in way) else "the"
         text = f"holds {cloud} trajectory of {_span(way)}, from {len(way)} stretches"
+        folders = (one.views for one in way if isinstance(one.views, Path))
+        if any((folder / OBJECTS).is_file() for folder in folders):
+            self.warn(f"{JOINED}/ has no labels: each stretch has its {OBJECTS}, in its own axes")
         if closed.loop_ns is None:
             return closed.way, f"{text} between which no loop was found"
         early_s, late_s = (ns / 1e9 for ns in closed.loop_ns)
@@ -278,8 +284,14 @@ def _move_splats(source: Path, target: Path, finished: Stretch) -> bool:
     moved = grown and grown.in_world_of(finished)
     if moved is None or not (source / SPLATS).is_file():
         return False
+    # If the worker dies before the cameras are replaced, the next one must not move them again.
+    world = f"world {zlib.crc32(finished.T_world_camera.tobytes()):08x}"
+    with (source / SPLATS).open("rb") as file:
+        if source == target and world.encode() in file.read(HEADER_BYTES):
+            return True
     with replacing(target / SPLATS) as path:
-        write_gaussian_ply(path, moved_splats(read_splats(source / SPLATS), *moved.moved))
+        splats = moved_splats(read_splats(source / SPLATS), *moved.moved)
+        write_gaussian_ply(path, splats, [world])
     return True
 
 

@@ -1,6 +1,7 @@
 """A film with more keyframes than are kept: nothing of it is lost."""
 
 import json
+from contextlib import chdir
 from functools import wraps
 from pathlib import Path
 from typing import Any
@@ -12,10 +13,11 @@ import pytest
 import pipeline
 from pipeline.config import load
 from pipeline.contract import Source
-from pipeline.contract.places import CUT_SHORT, earlier_places
+from pipeline.contract.places import CUT_SHORT, earlier_places, other_places_note
 from pipeline.errors import PartNotMade
 from stages._formats.ply_reader import read_ply
 from stages._rendering.scene import read_trajectory
+from stages.export import earlier_places as export_earlier_places
 from stages.export import points as export_points
 from tests.pipeline.test_run import Reel3d, stage
 from tests.support import faulty_run
@@ -62,7 +64,11 @@ def test_all_stretches_are_joined_also_after_a_resume(here: Reel3d, tmp_path: Pa
             _ = first.splats
         points.append(len(read_ply(out / "joined" / "points.ply").xyz))
     assert points[1] < points[0] / 2
-    shown = here("view", out / "joined", "--screenshot", tmp_path / "way.png")
+    assert "the last stretch of a long way" in other_places_note(out)
+    with chdir(first.folder):
+        assert len(pipeline.open(".").events) == len(first.events)
+    with chdir(out / "joined"):
+        shown = here("view", ".", "--screenshot", tmp_path / "way.png")
     assert shown.returncode == 0, shown.stderr
     exported = here("export", out, "--to", "kitti")
     assert exported.returncode == 0, exported.stderr
@@ -102,6 +108,28 @@ def on_cluster(video: Path, faults: Faults, *, resume: bool) -> faulty_run.Fault
         return faulty_run.FaultyRun(
             [source], out, faults, *WORDS, words, budget_bytes=1 << 30, resume=resume
         )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["local", "cluster"])
+def test_a_stretch_is_not_replaced_before_it_has_been_kept(
+    runner: str, here: Reel3d, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    video, out = tmp_path / "arc.mp4", tmp_path / "out" / "arc"
+    filmed(video)
+    keep = export_earlier_places._keep
+
+    def fail_once(*_: Path) -> None:
+        monkeypatch.setattr(export_earlier_places, "_keep", keep)
+        raise MemoryError
+
+    monkeypatch.setattr(export_earlier_places, "_keep", fail_once)
+    if runner == "local":
+        here("run", video, "--out", out, *WORDS)
+    else:
+        on_cluster(video, Faults(), resume=False).go()
+    assert export_earlier_places._keep is keep
+    assert min(read_trajectory(one / "trajectory.tum")[0][0] for one in earlier_places(out)) == 0
 
 
 @pytest.mark.slow

@@ -68,6 +68,19 @@ def test_warnings_about_the_depth_of_a_left_place_stay(leaves: list[int], tmp_pa
     assert made["stages"]["depth/scripted"][2] == [*earlier, f"{CLIPS} views"]
 
 
+def test_they_outlast_the_worker_that_gave_them(tmp_path: Path) -> None:
+    words = (*GROWING, "depth.warns=true", "pose.leaves=[9]")
+    job = FaultyRun([film(tmp_path, frames=FRAMES)], tmp_path / "out", None, *words)
+    (stream,) = job.scheduler.streams
+    (depth,) = (one for one in stream.dataflow.stages if one.name == "depth/scripted")
+    while not depth.planned.meter.earlier:
+        job.scheduler.step(2.0)
+    job.backend._dies(job.backend.processes[stream.pools[depth.index].workers[0].number], "killed")
+    job.go()
+    warnings = outcome(tmp_path / "out" / "film")["stages"]["depth/scripted"][2]
+    assert warnings == ["in the earlier place of 0.0-0.6 s, 9 views", f"{CLIPS} views"]
+
+
 def test_warnings_about_a_left_place_go_when_it_is_continued(tmp_path: Path) -> None:
     made = in_both_runners(tmp_path, "depth.warns=true", "pose.leaves=[9]", "pose.returns=true")
     assert [text for text in made["stages"]["depth/scripted"][2] if "9 views" in text] == []

@@ -221,6 +221,9 @@ def test_splats_follow_their_cameras_into_the_finished_world(tmp_path):
     write(tmp_path, KITCHEN)
     train(tmp_path, KITCHEN)
     before = read_splats(tmp_path / "splats.ply")
+    # The first worker dies before the other exporters get the finished place.
+    finished = views_of(KITCHEN, growing=False, T_world_camera=in_other_world())
+    results.export("earlier_places", tmp_path, [(finished, points_of(KITCHEN))])
     write(tmp_path, KITCHEN, growing=False, T_world_camera=in_other_world())
     after = read_splats(tmp_path / "splats.ply")
     assert after.means == pytest.approx(2.5 * before.means @ TURN.T + SHIFT, abs=1e-4)
