@@ -7,6 +7,8 @@ estimated from the sparse points.
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import numpy as np
 from pydantic import Field
 
@@ -15,6 +17,9 @@ from pipeline.errors import PartNotMade
 from stages.depth._alignment.metric_scale import in_units_of, in_views
 
 __all__ = ["Config", "Model"]
+
+REPEATED_S, REPEATS = 0.25, 2
+"""Time or number of frames for which a sensor that is slower than the camera may repeat a map."""
 
 
 class Config(Options):
@@ -47,15 +52,16 @@ class Model(Stage[Config]):
         if self.config.max_depth_m is not None:
             with np.errstate(invalid="ignore"):
                 depth[depth > self.config.max_depth_m] = np.nan
-        empty = np.array([not np.isfinite(one).any() for one in depth])
+        empty = np.array([not np.isfinite(one).any() for one in views.depth])
         frozen = _frozen(views, views.depth) & ~empty
         depth[frozen] = np.nan
-        self.measure("depth_known_share", np.count_nonzero(np.isfinite(depth)) / depth.size)
-        if empty.all():
+        known = np.count_nonzero(np.isfinite(depth))
+        self.measure("depth_known_share", known / depth.size)
+        if not (known or frozen.any()):
             raise PartNotMade(
                 f"the sensor measured no depth in any of the {len(depth)} views that have a pose"
             )
-        if (empty | frozen).all():
+        if not known:
             raise PartNotMade(
                 "the sensor's depth stays the same while the camera moves: it may have frozen; "
                 "use depth.model=multiview"
@@ -72,16 +78,16 @@ class Model(Stage[Config]):
 
 
 def _frozen(views: Views, depth: Array) -> Array:
-    """Return which maps equal that of an adjacent view with another pose and image, bool [K].
+    """Return which maps stay the same for a while although pose and image change, bool [K].
 
     The sparse points do not tell: indoors, such a map is only 1 to 17 % off (median). The first of
     equal maps counts too, since it may be that of an earlier frame.
     """
     frozen = np.zeros(len(depth), np.bool_)
-    for k in range(1, len(depth)):
-        same = (
-            np.array_equal(array[k - 1], array[k], equal_nan=True)
-            for array in (depth, views.T_world_camera, views.images)
-        )
-        frozen[k - 1 : k + 1] |= next(same) and not any(same)
+    changes = [not np.array_equal(a, b, equal_nan=True) for a, b in pairwise(depth)]
+    for same in np.split(np.arange(len(depth)), np.flatnonzero(changes) + 1):
+        ends = same[[0, -1]]
+        if np.ptp(views.pts_ns[ends]) > 1e9 * REPEATED_S and np.ptp(views.index[ends]) > REPEATS:
+            rests = (np.array_equal(*one[ends]) for one in (views.T_world_camera, views.images))
+            frozen[same] = not any(rests)
     return frozen

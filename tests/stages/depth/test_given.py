@@ -110,6 +110,8 @@ def test_a_sensor_that_freezes_or_stops_is_reported(views: Views) -> None:
     assert np.isfinite(found).any(axis=(1, 2)).tolist() == [True, False, False, True, False]
     assert "no depth in 1 of 5 views" in stopped
     assert "while the camera moves in 2 of 5 views" in frozen
+    slower = dataclasses.replace(views, depth=depth, index=np.arange(5))
+    assert made(slower)[2] == [stopped], "two frames in a row may have one map"
     always = dataclasses.replace(views, depth=views.depth[[0] * 5])
     with pytest.raises(PartNotMade, match="may have frozen"):
         made(always)
@@ -118,6 +120,8 @@ def test_a_sensor_that_freezes_or_stops_is_reported(views: Views) -> None:
 
 
 def test_far_depth_may_be_left_out(views: Views) -> None:
+    nearest = np.nanmin(views.depth, axis=(1, 2))
+    assert not made(views, max_depth_m=np.median(nearest))[2], "that is no fault of the sensor"
     depth, _, _ = made(views, max_depth_m=2.5)
     near = views.depth <= 2.5
     assert 0.05 < near.mean() < 0.8
