@@ -79,6 +79,8 @@ class LiveFeed(ABC, Generic[T]):
         """Number of received frames that were dropped before the queue."""
         self.limited = 0
         """Number of those that came faster than `max_fps` allows."""
+        self.missed = 0
+        """Number of those that were due while the process was being replaced."""
         self.undecoded = 0
         """Number of frames that were dropped before decoding; they have no index."""
         self.seconds = 0.0
@@ -127,7 +129,7 @@ class LiveFeed(ABC, Generic[T]):
     @property
     def overrun(self) -> int:
         """Number of frames that were dropped for lack of time, before or in the queue."""
-        return self.skipped - self.limited + self.undecoded + self.queue.dropped
+        return self.skipped - self.limited - self.missed + self.undecoded + self.queue.dropped
 
     def start(self) -> None:
         """Start the thread."""

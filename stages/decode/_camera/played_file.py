@@ -100,6 +100,7 @@ class FilePlayer(LiveFeed[Played]):
         try:
             if self.segments and self._next < len(self._index):
                 self._skips()
+                self.missed = self.skipped
             while self._next < len(self._index) and not self._ends():
                 self._play()
             if not self.segments and not self.stopped:

@@ -3,8 +3,10 @@
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import pytest
 from pipeline.contract import Metric
 from pipeline.errors import SourceError
 from stages.decode._camera import played_file
+from stages.decode._options import CameraOptions
 from stages.decode._video.decoder import PictureDecoder
 from tests.support.media import Reported, numbered, read, write_video
 
@@ -115,6 +118,16 @@ def test_decoding_that_is_too_slow_costs_frames_and_not_time(
     assert said["dropped_frames"] == 120 - len(got) > 40
     assert max(at - pts_ns / 1e9 for _, pts_ns, at in got) < 3, "it fell behind"
     assert got[-1][0] > 100
+
+
+def test_frames_that_were_due_during_a_restart_are_not_blamed_on_the_chain(tmp_path: Path) -> None:
+    path = write_video(tmp_path / "film.mp4", map(numbered, range(61)), options={"g": "10"})
+    player = played_file.FilePlayer(read(path), deque(), CameraOptions())
+    player.resume(replace(player.passed(), at=time.time() - 10, segments=1))
+    player.start()
+    assert player.first_received.wait(30)
+    player.close()
+    assert (player.skipped, player.overrun) == (60, 0)
 
 
 def test_it_ends_when_asked_and_refuses_what_is_no_film(tmp_path: Path) -> None:
