@@ -134,6 +134,6 @@ def _figure(name: str, value: float) -> str:
     """`registered_share` 0.98 → `registered share 0.98`; `psnr_db` 30.5 → `PSNR 30.5 dB`."""
     words, _, unit = name.rpartition("_")
     number = f"{value:.4g}" if abs(value) < 10_000 else f"{value:,.0f}".replace(",", " ")
-    if unit in ("px", "s", "m", "deg", "db") and words:
+    if unit in ("px", "s", "m", "deg", "db") and words and not words.endswith("_per"):
         name, number = words, f"{number} {UNITS.get(unit, unit)}"
     return " ".join([*(UNITS.get(word, word) for word in name.split("_")), number])

@@ -70,7 +70,7 @@ def metric(name: str, value: float) -> tuple[str, str]:
         return _label(words[:-1]), f"{amount(round(value * 100, 1))} %"
     if unit == "bytes" and len(words) > 1:
         return _label(words[:-1]), megabytes(value)
-    if unit in UNITS and len(words) > 1:
+    if unit in UNITS and len(words) > 1 and words[-2] != "per":
         return _label(words[:-1]), f"{amount(value)} {UNITS[unit]}".rstrip()
     return _label(words), amount(value)
 

@@ -459,6 +459,7 @@ def test_markup_escapes_by_construction():
         (span(7384), "2 h 3 min"),
         (megabytes(1_420_000_000), "1.42 GB"),
         (megabytes(512), "512 bytes"),
+        (metric("depth_units_per_m", 0.287), ("Depth units per m", "0.287")),
         (metric("reprojection_error_px", 0.431), ("Reprojection error", "0.431 px")),
         (metric("registered_share", 0.975), ("Registered", "97.5 %")),
         (metric("points", 12.0), ("Points", "12")),
