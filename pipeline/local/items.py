@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from pipeline.chain import PARTS
+from pipeline.chain import PARTS, Link
 from pipeline.contract import Actions, Keyframes, Loss, Splats, Tracks, Views
 from pipeline.contract.places import CUT_SHORT, keeps_beginning
 from pipeline.local.prefetch import Prefetch
@@ -39,19 +39,21 @@ class MissedStates:
     """Finds the places whose last state a stage has missed, since it had failed.
 
     Args:
-        counts: Whether that is a loss; splats skip states anyway.
+        link: The stage. Splats skip states anyway.
+        live: Whether the source is a camera, whose poses report what they miss.
     """
 
-    def __init__(self, *, counts: bool) -> None:
-        self._counts = counts
+    def __init__(self, link: Link, *, live: bool) -> None:
+        self._counts = link.part == 1
+        self._kind = Keyframes if Views in link.ports.makes and not live else Views
         self._failure = Loss(what="", why="the stage could not be started again")
         self._index: list[int] = []
         self.losses: list[Loss] = []
 
     def note(self, item: Messages, failure: Loss | None = None) -> None:
         """Note that a state was missed; without a failure, because of the one before."""
-        if self._counts and isinstance(views := item.get(Views), Views):
-            self._index, self._failure = views.index.tolist(), failure or self._failure
+        if self._counts and isinstance(state := item.get(self._kind), self._kind):
+            self._index, self._failure = state.index.tolist(), failure or self._failure
 
     @property
     def last(self) -> bool:
@@ -60,13 +62,13 @@ class MissedStates:
 
     def before(self, item: Messages) -> Loss | None:
         """Return the loss if the state before an item was missed, and this one lacks its views."""
-        if Views not in item:
+        if self._kind not in item:
             return None
-        views, missed, self._index = item[Views], self._index, []
+        state, missed, self._index = item[self._kind], self._index, []
         # Several finished places are made from the keyframes again.
-        if not missed or not isinstance(views, Views):
+        if not missed or not isinstance(state, self._kind):
             return None
-        if keeps_beginning(missed, views.index.tolist(), views.dropped_before):
+        if keeps_beginning(missed, state.index.tolist(), getattr(state, "dropped_before", 0)):
             return None
         add_loss(self.losses, loss := replace(self._failure, what=CUT_SHORT))
         return loss

@@ -370,7 +370,7 @@ class _StageRunner:
         self._child: ChildProcess | None = None
         self._events = EventLog(runner.folder.scratch(planned.name) / "messages.jsonl")
         self._persisted: list[str] = []
-        self._missed = MissedStates(counts=planned.link.part == 1)
+        self._missed = MissedStates(planned.link, live=runner.live)
         self._started = False
         self._stopped = False
         self._end_reported = False

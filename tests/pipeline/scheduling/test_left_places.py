@@ -96,6 +96,13 @@ def test_keyframes_of_a_file_that_never_reach_the_poses_are_a_loss(
     assert [what for what, _ in losses] == len(drops) * [CUT_SHORT]
 
 
+def test_so_are_those_on_which_the_poses_fail(tmp_path: Path) -> None:
+    in_both_runners(tmp_path, "pose.accident=raise", "keyframe.drops=[4]")
+    for folder in ("cluster/film", "local"):
+        losses = outcome(tmp_path / folder)["stages"]["pose/growing"][3]
+        assert [what for what, _ in losses] == [CUT_SHORT]
+
+
 def test_a_later_worker_does_not_replace_the_warnings_about_the_finished_place(
     tmp_path: Path,
 ) -> None:
