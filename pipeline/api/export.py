@@ -114,7 +114,7 @@ def _write(
         folder.clear_scratch(choice.name)
         folder.relist(written)
     if folder.has_dropped and set(wiring.reads) & PARTS.keys():
-        report(Warn(text=f"export.{choice.model} shows only the last stretch of this long way"))
+        report(Warn(text=f"export.{choice.model} shows only the last stretch of a long way"))
     if given:
         # From the saved messages, a resumed run would write other files.
         folder.accept_changes(choice.name)

@@ -124,9 +124,10 @@ def run_of_place(folder: Path) -> Path:
 
 
 def with_names(folder: Path) -> Path:
-    """Return a path that ends with the names of a folder and its parent, unlike `.` or `../1`."""
+    """Return a path that ends with the names of a folder and its parent, unlike `.` or a link."""
     last = folder.parts[-2:]
-    return folder if len(last) == 2 and ".." not in last else folder.resolve()
+    named = len(last) == 2 and ".." not in last and not folder.is_symlink()
+    return folder if named else folder.resolve()
 
 
 def keeps_beginning(before: Iterable[int], now: Iterable[int], dropped_before: int = 0) -> bool:
@@ -195,7 +196,9 @@ def other_places_note(folder: Path) -> str:
         notes.append(f"this is the largest of {count} places; the others: {', '.join(others)}")
     if (folder / JOINED).is_dir():
         notes.append(f"this is the last stretch of a long way; all of it: {folder / JOINED}")
-    elif earlier_places(folder):
+    if ways := [str(one / JOINED) for one in further_places(folder) if (one / JOINED).is_dir()]:
+        notes.append(f"the long ways that end in other places: {', '.join(ways)}")
+    if earlier_places(folder) and not ways and not (folder / JOINED).is_dir():
         notes.append(f"what the camera has left is in {folder / PLACES / EARLIER}*")
     return "; ".join(notes)
 

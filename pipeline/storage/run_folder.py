@@ -59,7 +59,6 @@ RECORDING = "recording.json"
 """File in the state folder of a folder of parts; see `recording.py`."""
 SAMPLE_BYTES = 1 << 16
 SAMPLES = 64
-REPLACED = "replaced_messages_count"
 
 
 @dataclass
@@ -74,6 +73,8 @@ class Entry:
     """File names of saved messages under `.reel3d`."""
     artifacts: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
     """Each artifact; see `RunFolder.describe`."""
+    replaced: bool = False
+    """Whether a saved message is not its own; see `RunFolder.keep_instead`."""
 
 
 def clean_name(name: str) -> str:
@@ -279,7 +280,7 @@ class RunFolder:
     @property
     def has_replaced(self) -> bool:
         """Whether a saved message is one of `keep_instead`, which its stage cannot make again."""
-        return any(REPLACED in entry.meter.metrics for entry in self.entries.values())
+        return any(entry.replaced for entry in self.entries.values())
 
     def advice(self, option: str) -> str:
         """Return how to get a result that needs the source again, with an option that makes it."""
@@ -481,7 +482,7 @@ class RunFolder:
         for name, _ in self._kept_files(type(message))[-1:]:
             entry = self.entries[name]
             self.keep(name, entry.key, message)
-            entry.meter.metrics[REPLACED] = 1
+            entry.replaced = True
             self.record(name, entry)
 
     def _kept_files(self, kind: type) -> list[tuple[str, str]]:

@@ -97,7 +97,7 @@ class Model(Stage[Config]):
         with disk_errors(folder):
             if here and not continued(here):
                 if here not in earlier.values():
-                    _keep(folder, root)
+                    self._keep_or_report(folder, root, last=not views.growing)
                 if points is None:
                     _remove(folder, *SURFACE_FILES)
             if here and index.isdisjoint(here):
@@ -124,6 +124,15 @@ class Model(Stage[Config]):
             self._prune(root)
         if finished is not None:
             self._join(finished, root)
+
+    def _keep_or_report(self, folder: Path, root: Path, *, last: bool) -> None:
+        """Keep the place in a folder; after a failure, only the `last` state replaces it."""
+        try:
+            _keep(folder, root)
+        except Exception:
+            if last:
+                self.lost("an earlier place", "the finished one replaces it, as it was not kept")
+            raise
 
     def finish(self) -> None:
         """Join and list the places that no finished one has replaced."""

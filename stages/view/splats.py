@@ -151,13 +151,8 @@ class Model(Viewer[Config]):
         if place is None:
             self.warn(f"the shot of frame {frame} has no place: rendering {source}")
             return source, []
-        own = cameras[place]
-        apart = {
-            other: theirs
-            for other, theirs in cameras.items()
-            if not np.isin(theirs.index, own.index).any()
-        }
-        rival = _rival(frame, own, apart)
+        apart = _other_ways(cameras[place], cameras)
+        rival = _rival(frame, cameras[place], apart)
         if rival is not None:
             self.warn(
                 f"frame {frame} lies between two places without a cut: rendering the nearer one, "
@@ -267,6 +262,15 @@ def _turntable(scene: Splats, size: tuple[int, int], count: int) -> tuple[Array,
     """Return cameras on a circle around the center of splats without a run's cameras."""
     view = overview(solid_points(scene).astype(np.float32), None)
     return np.repeat(view.intrinsics(*size)[None], count, axis=0), view.turntable(count)
+
+
+def _other_ways(own: RunCameras, cameras: dict[Path, RunCameras]) -> dict[Path, RunCameras]:
+    """Return the places that no chain of stretches with common keyframes connects to one."""
+    apart, way = dict(cameras), [own]
+    for stretch in way:
+        near = [one for one, theirs in apart.items() if np.isin(theirs.index, stretch.index).any()]
+        way += map(apart.pop, near)
+    return apart
 
 
 def _rival(frame: int, own: RunCameras, apart: dict[Path, RunCameras]) -> Path | None:

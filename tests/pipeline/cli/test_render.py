@@ -14,6 +14,7 @@ import pytest
 from scipy.spatial.transform import Rotation
 
 from pipeline.cli.main import main
+from pipeline.contract.places import other_places_note
 from pipeline.contract.recording import NEWEST
 from stages._rendering.colormaps import depth_colors, inverse_depth_range
 from stages._rendering.run_cameras import RunCameras, rigid
@@ -438,6 +439,21 @@ def test_a_cutaway_that_is_no_shot_is_drawn_in_its_own_place(tmp_path, capsys):
     assert "is left out" in " ".join(capsys.readouterr().err.split())
 
 
+def test_stretches_of_one_way_are_no_other_places(tmp_path, capsys):
+    _, views, splats = room()
+    folder, step = tmp_path / "run", np.arange(len(views.index))
+    end = 10 * step[-1]
+    # The second overlaps the two others.
+    starts = {"places/earlier-1": 0, "places/earlier-2": end - 10, ".": end + 10}
+    for name, start in starts.items():
+        stretch = replace(views, index=start + 10 * step)
+        for model in ("transforms", "splats"):
+            results.export(model, folder / name, [(stretch, splats)])
+    pq.write_table(pa.table({"index": [0, 999], "shot": [0, 0]}), folder / "frames.parquet")
+    assert main(["render", str(folder), "--at", str(end + 2), str(tmp_path / "a.png")]) == 0
+    assert "between two places" not in " ".join(capsys.readouterr().err.split())
+
+
 def test_only_the_place_that_a_frame_shows_is_named(tmp_path, capsys):
     _, views, splats = room()
     folder, step = tmp_path / "run", np.arange(len(views.index))
@@ -462,5 +478,9 @@ def test_only_the_place_that_a_frame_shows_is_named(tmp_path, capsys):
         assert main(["render", ".", "--at", "2999", str(tmp_path / "a.png")]) == 0
     assert main(["render", str(folder), str(tmp_path / "a.png")]) == 0
     assert "what the camera has left is in" in " ".join(capsys.readouterr().err.split())
+    (tmp_path / "link").symlink_to(folder / "places/2")
+    assert main(["render", str(tmp_path / "link"), "--at", "2999", str(tmp_path / "a.png")]) == 0
+    (folder / "places/2/joined").mkdir()
+    assert other_places_note(folder).endswith("places/2/joined")
     (folder / "splats.ply").unlink()
     assert "another place" in said(108)

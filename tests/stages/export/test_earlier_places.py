@@ -7,13 +7,13 @@ import pytest
 
 from pipeline.chain import wire
 from pipeline.config import load
-from pipeline.contract import Views
+from pipeline.contract import Context, Views
 from pipeline.errors import require
 from stages._formats.gaussian_ply_reader import read_splats
 from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import rotation_from_wxyz
 from stages._rendering.run_cameras import RunCameras
-from stages.export import _renewal, mesh
+from stages.export import _renewal, earlier_places, mesh
 from stages.export.earlier_places import OTHER_SPLATS
 from tests.support import results, splat_scenes
 
@@ -237,6 +237,16 @@ def test_splats_follow_their_cameras_into_the_finished_world(tmp_path):
     written = (tmp_path / "splats.ply").stat().st_mtime_ns
     write(tmp_path, KITCHEN, growing=False, T_world_camera=in_other_world())
     assert (tmp_path / "splats.ply").stat().st_mtime_ns == written
+
+
+def test_a_place_that_cannot_be_kept_before_the_finished_one_is_a_loss(tmp_path, monkeypatch):
+    write(tmp_path, KITCHEN)
+    stage, events = earlier_places.Model(earlier_places.Config()), []
+    stage.open(Context(folder=tmp_path, report=events.append))
+    monkeypatch.setattr(earlier_places, "link_or_copy", None)
+    with pytest.raises(TypeError):
+        stage.process(views_of(HALL, growing=False))
+    assert [event.what for event in events] == ["an earlier place"]
 
 
 def test_splats_whose_cameras_contradict_the_finished_ones_are_removed(tmp_path):
