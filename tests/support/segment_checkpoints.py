@@ -203,12 +203,9 @@ def save_sam2(folder: Path, seed: int = 3) -> Any:
             "patch_size": 16,
             "mask_input_channels": 8,
         },
-        mask_decoder_config={
-            "hidden_size": width,
-            "mlp_dim": 32,
-            "num_attention_heads": 2,
-            "iou_head_hidden_dim": 32,
-        },
+        mask_decoder_config=tf.Sam2VideoMaskDecoderConfig(
+            hidden_size=width, mlp_dim=32, num_attention_heads=2, iou_head_hidden_dim=32
+        ),
         image_size=side,
         memory_attention_hidden_size=width,
         memory_attention_feed_forward_hidden_size=32,

@@ -109,8 +109,10 @@ class Predictor:
             more = {"prompt_depth": prompt, "prompt_scale_to_meter": 1.0}
         # Arrays of messages are read-only, which makes torch warn.
         own = np.require(image, requirements="W")
+        # transformers 5.17 applies the format to the prompt too, after adding its channel in front.
+        first = own.transpose(2, 0, 1)
         return self._processor(
-            images=own, input_data_format="channels_last", return_tensors="pt", **more
+            images=first, input_data_format="channels_first", return_tensors="pt", **more
         )
 
 
