@@ -101,6 +101,15 @@ def _cuda() -> bool:
     return torch.cuda.is_available()
 
 
+@pytest.fixture
+def without_tf32() -> Iterator[None]:
+    """Have cuDNN convolve in float32; by default it has 10 bits, and results are 0.1 % off."""
+    from torch.backends import cudnn
+
+    with cudnn.flags(enabled=cudnn.enabled, allow_tf32=False):
+        yield
+
+
 @pytest.fixture(scope="session")
 def data() -> Path:
     return DATA

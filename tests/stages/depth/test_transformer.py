@@ -530,6 +530,7 @@ def test_a_network_of_which_nothing_is_known_is_refused(
 
 
 @pytest.mark.gpu
+@pytest.mark.usefixtures("without_tf32")
 @pytest.mark.parametrize("name", list(FAMILIES))
 def test_a_gpu_says_the_same(checkpoints: Path, name: str) -> None:
     images = pictures(3)

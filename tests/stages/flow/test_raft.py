@@ -231,6 +231,7 @@ def test_what_needs_a_gpu_says_so(options: dict[str, str], says: str, checkpoint
 
 
 @pytest.mark.gpu
+@pytest.mark.usefixtures("without_tf32")
 @pytest.mark.parametrize(
     ("precision", "apart"), [("float32", 1e-3), ("bfloat16", 0.1), ("float16", 0.03)]
 )
