@@ -130,6 +130,11 @@ class Message:
         values = (getattr(self, field.name) for field in fields(self))
         return sum(value.nbytes for value in values if isinstance(value, np.ndarray))
 
+    def of_images(self, rows: npt.ArrayLike) -> dict[str, Any]:
+        """Return some rows of each array that has one per keyframe or view (K), by field name."""
+        names = (name for name, spec in self.SPEC.items() if spec.shape.startswith("K"))
+        return {name: array[rows] for name in names if (array := getattr(self, name)) is not None}
+
 
 def _check_shape(name: str, got: tuple[int, ...], shape: str, sizes: dict[str, int]) -> None:
     letters = shape.split()

@@ -191,14 +191,14 @@ def further_places(folder: Path) -> list[Path]:
 def other_places_note(folder: Path) -> str:
     """Return the line that names what else of a run there is to see; empty if there is nothing."""
     notes: list[str] = []
-    if others := [str(place) for place in further_places(folder)]:
-        count = len(others) + 1
-        notes.append(f"this is the largest of {count} places; the others: {', '.join(others)}")
-    if (folder / JOINED).is_dir():
+    if others := further_places(folder):
+        named = ", ".join(map(str, others))
+        notes.append(f"this is the largest of {len(others) + 1} places; the others: {named}")
+    if joined := (folder / JOINED).is_dir():
         notes.append(f"this is the last stretch of a long way; all of it: {folder / JOINED}")
-    if ways := [str(one / JOINED) for one in further_places(folder) if (one / JOINED).is_dir()]:
+    if ways := [str(one / JOINED) for one in others if (one / JOINED).is_dir()]:
         notes.append(f"the long ways that end in other places: {', '.join(ways)}")
-    if earlier_places(folder) and not ways and not (folder / JOINED).is_dir():
+    if not (joined or ways) and earlier_places(folder):
         notes.append(f"what the camera has left is in {folder / PLACES / EARLIER}*")
     return "; ".join(notes)
 

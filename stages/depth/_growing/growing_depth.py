@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import fields, replace
-from typing import Any, Protocol
+from dataclasses import replace
+from typing import Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -245,11 +245,7 @@ def _same(cameras: list[Camera], others: list[Camera], share: float = 1) -> npt.
 
 def select_views(views: Views, rows: npt.ArrayLike) -> Views:
     """Return some of the views, and their observations."""
-    values: dict[str, Any] = {}
-    for field in fields(views):
-        value = getattr(views, field.name)
-        per_view = isinstance(value, np.ndarray) and views.SPEC[field.name].shape.startswith("K")
-        values[field.name] = value[rows] if per_view else value
+    values = views.of_images(rows)
     number = np.full(len(views.index), -1, np.int32)
     number[rows] = np.arange(len(rows))
     seen = number[views.observed_view] >= 0

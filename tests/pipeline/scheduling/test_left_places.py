@@ -68,7 +68,7 @@ def test_warnings_about_the_depth_of_a_left_place_stay(leaves: list[int], tmp_pa
     assert made["stages"]["depth/scripted"][2] == [*earlier, f"{CLIPS} views"]
 
 
-def test_they_outlast_the_worker_that_gave_them(tmp_path: Path) -> None:
+def test_warnings_about_a_left_place_outlast_their_worker(tmp_path: Path) -> None:
     words = (*GROWING, "depth.warns=true", "pose.leaves=[9]")
     job = FaultyRun([film(tmp_path, frames=FRAMES)], tmp_path / "out", None, *words)
     (stream,) = job.scheduler.streams
@@ -96,7 +96,7 @@ def test_keyframes_of_a_file_that_never_reach_the_poses_are_a_loss(
     assert [what for what, _ in losses] == len(drops) * [CUT_SHORT]
 
 
-def test_so_are_those_on_which_the_poses_fail(tmp_path: Path) -> None:
+def test_keyframes_of_a_file_on_which_the_poses_fail_are_a_loss(tmp_path: Path) -> None:
     in_both_runners(tmp_path, "pose.accident=raise", "keyframe.drops=[4]")
     for folder in ("cluster/film", "local"):
         losses = outcome(tmp_path / folder)["stages"]["pose/growing"][3]

@@ -204,8 +204,12 @@ def test_a_plane_ends_where_the_images_contradict_it(
         return near * np.float32(1.03) * (np.arange(near.shape[1]) % 80 < 40)
 
     monkeypatch.setattr("stages.depth._matching.photometric_depth.continued", too_near)
-    depth, events = made("multiview", dataclasses.replace(views, incremental=True), quality="high")
+    depth, _ = made("multiview", dataclasses.replace(views, incremental=True))
     assert compared(depth.depth, views, truck).abs_rel < 0.008
+
+
+def test_a_quality_that_has_no_effect_is_reported(views: Views) -> None:
+    _, events = made("multiview", part(views, [0, 1, 2], incremental=True), quality="high")
     assert "depth.quality has no effect" in str(events)
 
 
