@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -40,6 +42,20 @@ def number_of(image: Image) -> int:
     return sum(int(row[c].mean() > 128) << bit for bit, c in enumerate(centers))
 
 
+@contextmanager
+def _same_priority() -> Iterator[None]:
+    """Restore the scheduling policy of this thread.
+
+    For root, SVT-AV1 makes its caller a real-time thread and leaves it so. All later tests of that
+    process, and what they start, would keep the cores from the tests of the other processes.
+    """
+    policy, priority = os.sched_getscheduler(0), os.sched_getparam(0)
+    try:
+        yield
+    finally:
+        os.sched_setscheduler(0, policy, priority)
+
+
 def write_video(
     path: Path,
     images: Iterable[Image | av.VideoFrame],
@@ -57,7 +73,7 @@ def write_video(
 ) -> Path:
     """Encode; `ticks` are presentation times in 1/1000 s, else one frame follows another."""
     base = Fraction(1, 1000) if ticks is not None else Fraction(1, rate)
-    with av.open(str(path), "w", options=container_options or {}) as container:
+    with _same_priority(), av.open(str(path), "w", options=container_options or {}) as container:
         stream: Any = None
         for i, image in enumerate(images):
             frame = (

@@ -295,3 +295,8 @@ def test_nanoseconds_are_exact_for_large_ticks() -> None:
     base = Fraction(1, 90_000)
     ticks = [0, 1, 3003, 2**40]
     assert to_ns(ticks, base).tolist() == [round(Fraction(t) * base * 10**9) for t in ticks]
+
+
+def test_making_a_film_of_av1_leaves_the_tests_no_real_time_priority(tmp_path: Path) -> None:
+    write_video(tmp_path / "a.mp4", [numbered(0)], codec="libsvtav1")
+    assert os.sched_getscheduler(0) != os.SCHED_FIFO
