@@ -1,8 +1,8 @@
 """`reel3d watch`: processes live cameras until they are stopped.
 
-The same chain as `reel3d run`: events are written, printed and sent while the camera runs, the
-reconstruction is made when it stops. The first Ctrl-C (or SIGTERM, which stops containers) stops
-the camera and lets the run finish; the second one aborts the run.
+The same chain as `reel3d run`: while the camera runs, events are written, printed and sent, and
+the place grows. The first Ctrl-C (or SIGTERM, which stops containers) stops the camera and lets the
+run finish; the second one aborts the run.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ examples:
 Every event is printed to standard output as it comes: a line of JSON, which begins with {. The last
 lines are the run folders, one a camera, as for `reel3d run`. --webhook posts the same JSON.
 
-Ctrl-C ends the camera, makes the reconstruction and finishes the run folder; a second one aborts.
+Ctrl-C ends the camera, refines the place and finishes the run folder; a second one aborts.
 An address on a command line can be read by others on this machine: keep the login in a file in
 netrc's form (~/.netrc, or the one named by REEL3D_CREDENTIALS), and the address of a webhook in
 REEL3D_WEBHOOK.
@@ -59,7 +59,7 @@ def add_watch(commands: Any) -> None:
     """Add the command to the parser's subcommands."""
     watch = commands.add_parser(
         "watch",
-        help="follow live cameras: events at once, the place when they stop",
+        help="follow live cameras: events at once, and a place that grows",
         epilog=WATCH_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
