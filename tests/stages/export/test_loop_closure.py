@@ -9,6 +9,7 @@ import pytest
 from scipy.spatial import cKDTree
 
 from pipeline.contract import Points, Views
+from stages._formats.objects_json import FILE as OBJECTS
 from stages._formats.ply_reader import read_ply
 from stages._geometry.transforms import align_cameras, unproject, without_scale
 from stages._rendering.scene import read_trajectory
@@ -88,13 +89,17 @@ def way_of(poses: np.ndarray, images: np.ndarray | None = None) -> list[Stretch]
     return way_to(last, earlier)
 
 
-def exported(folder: Path, poses: np.ndarray, *, lost: str = "") -> list[str]:
+def exported(
+    folder: Path, poses: np.ndarray, *, lost: str = "", labeled: bool = False
+) -> list[str]:
     """Write the stretches as a run does, without a file that is `lost`; return the warnings."""
     for number, rows in enumerate(PARTS[:-1], 1):
         earlier = folder / "places" / f"earlier-{number}"
         earlier.mkdir(parents=True)
         for model in ("trajectory", "points", "transforms"):
             results.export(model, earlier, [place(rows, poses)])
+        if labeled:
+            (earlier / OBJECTS).write_text("{}")
     if lost:
         (folder / "places" / lost).unlink()
     return results.export("earlier_places", folder, [place(PARTS[-1], poses)]).warnings
@@ -120,6 +125,11 @@ def test_a_stretch_that_lacks_files_is_corrected_with_the_others(tmp_path: Path,
     exported(tmp_path, drifted(), lost=f"earlier-2/{lost}")
     closed = read_trajectory(tmp_path / "joined/trajectory.tum")[1]
     assert trajectory_error(closed, filmed()[0].T_world_camera).percent < 0.5
+
+
+def test_labels_of_the_stretches_are_said_to_be_missing_in_the_whole_way(tmp_path: Path) -> None:
+    labels, _, _ = exported(tmp_path, drifted(), labeled=True)
+    assert labels.startswith("joined/ has no labels")
 
 
 def test_what_drift_cannot_explain_is_reported_and_not_closed(tmp_path: Path) -> None:
