@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from importlib.util import find_spec
 from typing import Any, Literal
 
 from pydantic import Field
@@ -120,7 +121,7 @@ def check_task(auto: str, weights: Checkpoint, task: str, kinds: tuple[str, ...]
         kinds: Accepted model types, if the Auto class covers more than the task.
 
     Raises:
-        UsageError: The checkpoint is for another task.
+        UsageError: The checkpoint is for another task, or its backbone needs a missing library.
     """
     # Names only: the mapping itself would import every network.
     by_type: Mapping[str, Any] = getattr(_transformers(), auto)._model_mapping._model_mapping
@@ -138,6 +139,17 @@ def check_task(auto: str, weights: Checkpoint, task: str, kinds: tuple[str, ...]
             f"{weights.id} was saved as {', '.join(map(str, saved))}, which is not for {task}: it "
             f"must be {' or '.join(names)}"
         )
+    if _has_timm_backbone(config) and find_spec("timm") is None:
+        raise UsageError(f"{weights.id} has a backbone of timm; install it: pip install timm")
+
+
+def _has_timm_backbone(config: Mapping[str, Any]) -> bool:
+    """Return whether a configuration describes one, or names one as older checkpoints do."""
+    described, named = config.get("backbone_config"), config.get("backbone")
+    if isinstance(described, dict):
+        return described.get("model_type") == "timm_backbone"
+    # Names on the hub have a slash.
+    return isinstance(named, str) and "/" not in named
 
 
 def load(

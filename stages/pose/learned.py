@@ -145,6 +145,16 @@ class Model(StructureFromMotion[Config]):
         """Return all weights that can be downloaded."""
         return known_weights.every()
 
+    def fetch(self) -> None:
+        """Download the weights, and check them before a camera is recorded without poses.
+
+        Raises:
+            UsageError: They are unavailable, damaged, or do not match the network.
+        """
+        super().fetch()
+        require("kornia")
+        self._networks("cpu")
+
     def open(self, context: Context) -> None:
         """Load the networks.
 
@@ -162,18 +172,21 @@ class Model(StructureFromMotion[Config]):
 
         sure, threads = max(2, self.config.overlap), self.context.threads
         threads = threads if self.device == "cpu" else 1
-        if self.config.matcher == "efficient_loftr":
-            matcher = self._transformers()[1]
+        detector, matcher = self._networks(self.device)
+        if detector is None:
             return front_ends.DetectorFreeFrontEnd(
                 matcher, sure=sure, threads=threads, warn=self.warn
             )
-        found = self._kornia() if self._checkpoint is None else self._transformers()
         batch = self.config.batch or (GPU_BATCH if self.device == "cuda" else 1)
         return front_ends.LearnedFrontEnd(
-            *found, sure=sure, batch=batch, threads=threads, warn=self.warn
+            detector, matcher, sure=sure, batch=batch, threads=threads, warn=self.warn
         )
 
-    def _kornia(self) -> tuple[Any, Any]:
+    def _networks(self, device: str) -> tuple[Any, Any]:
+        """Return the detector, None if the matcher needs none, and the matcher."""
+        return self._kornia(device) if self._checkpoint is None else self._transformers(device)
+
+    def _kornia(self, device: str) -> tuple[Any, Any]:
         """Return kornia's detector and the matcher of its keypoints."""
         from stages.pose._learned.kornia import (
             KorniaDetector,
@@ -181,24 +194,24 @@ class Model(StructureFromMotion[Config]):
             NearestNeighborMatcher,
         )
 
-        config, device, weights = self.config, self.device, self.weights
+        config, weights = self.config, self.weights
         side = config.working_side or KORNIA_SIDE
         detector = KorniaDetector(config.features, weights[0], device=device, side=side)
         if config.matcher == "nearest":
             return detector, NearestNeighborMatcher(device=device)
         return detector, KorniaLightGlue(config.features, weights[1], device=device)
 
-    def _transformers(self) -> tuple[Any, Any]:
+    def _transformers(self, device: str) -> tuple[Any, Any]:
         """Return the detector of transformers, None for efficient_loftr, and the matcher."""
         from stages.pose._learned.kornia import NearestNeighborMatcher
         from stages.pose._learned.transformers import EfficientLoftr, LightGlue, SuperPoint
 
         weights = self._checkpoint
         assert weights is not None
-        where = {"device": self.device, "side": self.config.working_side}
+        where = {"device": device, "side": self.config.working_side}
         if self.config.matcher == "efficient_loftr":
             return None, EfficientLoftr(weights, **where)
         if self.config.matcher == "nearest":
-            return SuperPoint(weights, **where), NearestNeighborMatcher(device=self.device)
+            return SuperPoint(weights, **where), NearestNeighborMatcher(device=device)
         glue = LightGlue(weights, **where)
         return SuperPoint(weights, inside=glue, **where), glue

@@ -469,6 +469,17 @@ def test_files_of_torch_are_read_and_pickles_are_not(files: Path, tmp_path: Path
         opened(features="disk", matcher="nearest", weights=str(cut))
 
 
+def test_weights_of_another_network_are_refused_before_a_run_begins(files: Path) -> None:
+    stage = Model(Config(matcher="nearest", weights=str(files / "disk.safetensors")))
+    with pytest.raises(UsageError, match="no weights of aliked"):
+        stage.fetch()
+
+
+def test_without_weights_a_growing_place_is_advised_to_keep_growing() -> None:
+    stage = learned_odometry.Model(learned_odometry.Config())
+    assert {weights.instead for weights in stage.weights} == {"pose.model=odometry"}
+
+
 def test_what_does_not_fit_is_said(files: Path, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"no weights of aliked \(kornia\): .* more are missing"):
         opened(features="aliked", matcher="nearest", weights=str(files / "disk.safetensors"))

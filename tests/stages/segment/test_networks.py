@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import pickle
 import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -323,6 +325,20 @@ def test_a_bad_checkpoint_is_one_line(
     assert message in str(caught.value)
     assert "\n" not in str(caught.value)
     assert not Path("/tmp/reel3d-must-not-be").exists()
+
+
+@pytest.mark.parametrize(
+    "backbone", [{"backbone": "resnet50"}, {"backbone_config": {"model_type": "timm_backbone"}}]
+)
+def test_a_missing_timm_is_said_before_a_run_begins(
+    backbone: dict[str, Any], saved: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "timm", None)
+    folder = shutil.copytree(saved / "rt_detr", tmp_path / "detr")
+    (folder / "config.json").write_text(json.dumps({"model_type": "detr", **backbone}))
+    options = options_of("segment", "detection")(checkpoint=str(folder), labels="all")
+    with pytest.raises(UsageError, match="pip install timm"):
+        find("segment", "detection")(options).fetch()
 
 
 @pytest.mark.parametrize(
