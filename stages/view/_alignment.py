@@ -16,6 +16,9 @@ Array = npt.NDArray[np.float64]
 
 FEWEST = 2
 """Number of common frames that determine an alignment."""
+MOST_APART = 0.3
+"""RMS distance of aligned cameras, as a share of their spread, beyond which their ways differ.
+Different sources share frame numbers too."""
 
 
 @dataclass(frozen=True)
@@ -39,9 +42,13 @@ class WorldAlignment:
 
 
 def aligned(cameras: RunCameras, to: RunCameras) -> WorldAlignment | None:
-    """Return what takes the world of some cameras to that of others; None without common frames."""
+    """Return what takes the world of some cameras to that of others; None if their ways differ."""
     _, mine, theirs = np.intersect1d(cameras.index, to.index, return_indices=True)
     if len(mine) < FEWEST:
         return None
-    scale, R, t = align_cameras(cameras.T_world_camera[mine], to.T_world_camera[theirs])
-    return WorldAlignment(scale, R, t) if scale > 0 else None
+    source, target = cameras.T_world_camera[mine], to.T_world_camera[theirs]
+    fit = WorldAlignment(*align_cameras(source, target))
+    centers = target[:, :3, 3]
+    apart = np.linalg.norm(fit.points(source[:, :3, 3]) - centers)
+    spread = np.linalg.norm(centers - centers.mean(axis=0))
+    return fit if fit.scale > 0 and apart <= MOST_APART * spread else None

@@ -164,7 +164,8 @@ class RunScene:
         self._fit = None if other is None else aligned(self.cameras, other)
         if self._fit is None:
             self.problems["alignment"] = (
-                "The runs have no cameras in common: they are shown in coordinates of their own"
+                "The runs share no frames, or their cameras take different ways: they are shown in "
+                "coordinates of their own"
             )
             return
         poses = self._fit.poses(self.cameras.T_world_camera)

@@ -400,6 +400,17 @@ def test_places_times_and_another_run_can_be_chosen(server, run_folder, tmp_path
     assert page.panel.moment(100.0).camera == 5, "it rests there"
 
 
+def test_the_run_of_another_camera_is_not_aligned_by_frame_numbers(server, run_folder, tmp_path):
+    poses = results.views().T_world_camera.copy()
+    poses[:, 1, 3] += np.ptp(poses[:, :3, 3], axis=0).max() * (np.arange(len(poses)) % 2)
+    other = tmp_path / "other"
+    other.mkdir()
+    results.export("transforms", other, [(results.views(T_world_camera=poses),)])
+    page = RunPage(server, run_folder, most_points=10**6, most_splats=1000, compare=other)
+    page.update()
+    assert "take different ways" in page.compared.problems["alignment"]
+
+
 def test_a_cutaway_is_another_place_also_in_a_compared_run(server, run_folder):
     second, cloud = run_folder / "places" / "1", results.points()
     second.mkdir(parents=True)
