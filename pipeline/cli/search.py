@@ -17,6 +17,7 @@ from rich.markup import escape
 
 from pipeline.api import open as open_run
 from pipeline.contract.places import EARLIER
+from pipeline.contract.wall_clock import started_at, utc_text
 from pipeline.errors import UsageError
 from pipeline.search import Answer, Filters, Moment, Question, find_runs, search
 from pipeline.search.pictures import picture_at, read_picture
@@ -107,9 +108,12 @@ def _search(options: argparse.Namespace, console: Console) -> int:
 
 
 def as_dict(moment: Moment) -> dict[str, Any]:
-    """Return a moment as JSON."""
+    """Return a moment as JSON; that of a camera has wall-clock times too, as its events have."""
     values = asdict(moment)
     values["run"] = str(moment.run)
+    if (zero_ns := started_at(moment.run)) is not None:
+        values["start_utc"] = utc_text(zero_ns + round(moment.start_s * 1e9))
+        values["end_utc"] = utc_text(zero_ns + round(moment.end_s * 1e9))
     T = moment.T_world_camera
     values["T_world_camera"] = None if T is None else np.round(T, 6).tolist()
     return {

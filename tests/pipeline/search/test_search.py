@@ -19,6 +19,8 @@ from PIL import Image
 
 import pipeline
 from pipeline.cli.main import main
+from pipeline.cli.search import as_dict
+from pipeline.contract.wall_clock import FACTS
 from pipeline.errors import UsageError
 from pipeline.search import Filters, Moment, Question, find_runs, search
 from pipeline.search.library import FILE, FOLDER, SCANNED, Index, encoder_of
@@ -361,6 +363,15 @@ def test_two_searches_may_index_at_once(library: Path) -> None:
     assert not errors
     index = Index(library, model)
     assert index.rows == sum(pq.read_metadata(run / FILE).num_rows for run in runs)
+
+
+def test_moments_of_a_camera_have_wall_clock_times(tmp_path: Path) -> None:
+    moment = Moment(run=tmp_path, start_s=1.5, end_s=61, score=1, frame_s=2)
+    assert "start_utc" not in as_dict(moment)
+    (tmp_path / FACTS).parent.mkdir()
+    (tmp_path / FACTS).write_text('{"probe": {"started_at": "2026-02-01T00:00:00.125Z"}}')
+    times = [as_dict(moment)[key] for key in ("start_utc", "end_utc")]
+    assert times == ["2026-02-01T00:00:01.625Z", "2026-02-01T00:01:01.125Z"]
 
 
 @pytest.mark.slow
