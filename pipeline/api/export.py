@@ -47,8 +47,8 @@ def export(
         instead: Messages that replace the saved ones of the same type, also for later exports.
 
     Raises:
-        UsageError: The folder holds no complete run, or not what a format needs.
-        PartNotMade: No format can hold the result; if only some cannot, these are `losses`.
+        UsageError: The folder holds no complete run, or not what the formats need.
+        PartNotMade: No format can hold the result. If only some fail, these are `losses`.
         OutputError: The folder cannot be written, or another process is working on it.
     """
     RunFolder.finished(folder)
@@ -56,11 +56,11 @@ def export(
     try:
         done = Exported()
         given = {type(message): message for message in instead}
-        failures: list[PartNotMade] = []
+        failures: list[PartNotMade | UsageError] = []
         for choice in choices:
             try:
                 _write(opened, choice, given, done, report)
-            except PartNotMade as error:
+            except (PartNotMade, UsageError) as error:
                 failures.append(error)
         if failures and not done.files:
             raise failures[0]
@@ -146,16 +146,28 @@ def _arguments(
         return arguments
     lacking = [kind for kind in wiring.required.values() or wanted if kind not in kept]
     names = " and ".join(NAMES.get(kind, kind.__name__.lower()) for kind in lacking)
-    for name, entry in folder.entries.items():
-        step, _, model = name.partition("/")
-        if entry.state not in ("made", "not made"):
-            continue
-        if set(lacking) & set(STREAM_LEVEL) & set(ports(find(step, model)).makes):
-            why = f": {entry.meter.losses[-1].why}" if entry.meter.losses else ""
-            raise PartNotMade(
-                f"export.{choice.model} needs the {names}, and {name} found none{why}"
-            )
+    if why := _why_not_made(folder, lacking):
+        raise PartNotMade(f"export.{choice.model} needs the {names}, and {why}")
     advice = folder.advice(f"export.{choice.model}=on")
     raise UsageError(
         f"export.{choice.model} needs the {names}, which {folder.path} has not saved; {advice}"
     )
+
+
+def _why_not_made(folder: RunFolder, lacking: Iterable[type]) -> str:
+    """Return which stage did not make these messages, or what they are made from, and why."""
+    stages = {name: ports(find(*name.split("/", 1))) for name in folder.entries}
+    wanted = direct = set(lacking) & set(STREAM_LEVEL)
+    # Each round goes one stage further up the chain.
+    for _ in stages:
+        for name, wiring in stages.items():
+            entry, makes = folder.entries[name], set(wiring.makes)
+            why = f": {entry.meter.losses[-1].why}" if entry.meter.losses else ""
+            if entry.state == "skipped":
+                if makes & wanted:
+                    wanted = wanted | set(wiring.required.values()) & set(STREAM_LEVEL)
+            elif makes & direct:
+                return f"{name} found none{why}"
+            elif makes & wanted and entry.state == "not made":
+                return f"{name} found nothing to make them from{why}"
+    return ""

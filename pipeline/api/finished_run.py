@@ -341,9 +341,12 @@ class Run:
 
         Raises:
             UsageError: A format or option is invalid, or the run has not saved what it needs.
-            PartNotMade: A format cannot hold the result.
+            PartNotMade: No format can hold the result. If only some fail, warnings are logged.
         """
-        return export(self._root, exporters(formats, options=options), _log).files
+        done = export(self._root, exporters(formats, options=options), _log)
+        for loss in done.losses:
+            log.warning("%s", loss)
+        return done.files
 
     @property
     def _root(self) -> Path:

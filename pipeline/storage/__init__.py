@@ -5,10 +5,11 @@ The parts of a camera run of days are run folders in a folder of their own (`rec
 Must not know who runs the stages. Read `run_folder.py` first.
 """
 
+from pipeline.contract.recording import STATE
 from pipeline.storage.journal import ClipRecord, Journal, JournalState
 from pipeline.storage.plan import PlannedStage
 from pipeline.storage.recording import Limit, Recording
-from pipeline.storage.run_folder import STATE, RunFolder, clean_name, fingerprint, free_folder
+from pipeline.storage.run_folder import RunFolder, clean_name, fingerprint, free_folder
 from pipeline.storage.snapshots import Snapshots
 
 __all__ = [

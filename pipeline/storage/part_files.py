@@ -15,8 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from pipeline.atomic import write_text
+from pipeline.contract.recording import STATE
 from pipeline.errors import OutputError
-from pipeline.storage.run_folder import STATE, RunFolder
+from pipeline.storage.run_folder import RunFolder
 
 __all__ = ["MANIFEST", "disk_bytes", "list_files", "own_files"]
 

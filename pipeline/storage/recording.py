@@ -27,12 +27,12 @@ from pathlib import Path
 from typing import IO
 
 from pipeline.atomic import creating, write_text
-from pipeline.contract.recording import NEWEST
+from pipeline.contract.recording import NEWEST, STATE
 from pipeline.errors import OutputError
 from pipeline.sources import mask
 from pipeline.storage.locks import is_gone, lock
 from pipeline.storage.part_files import MANIFEST, disk_bytes, list_files, own_files
-from pipeline.storage.run_folder import RECORDING, STATE, RunFolder, free_folder, remove
+from pipeline.storage.run_folder import RECORDING, RunFolder, free_folder, remove
 
 __all__ = ["LATEST", "Limit", "Pruned", "Recording"]
 

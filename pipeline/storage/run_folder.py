@@ -43,7 +43,7 @@ from pipeline.atomic import (
 )
 from pipeline.contract import Message, Places, messages
 from pipeline.contract.places import DROPPED, JOINED, PLACES, run_of_place
-from pipeline.contract.recording import newest_part
+from pipeline.contract.recording import STATE, newest_part, refuse_folder_of_runs
 from pipeline.contract.wall_clock import FACTS, is_live
 from pipeline.errors import OutputError, UsageError
 from pipeline.storage.locks import is_gone, is_locked, lock
@@ -53,7 +53,6 @@ __all__ = ["Entry", "RunFolder", "clean_name", "fingerprint", "free_folder"]
 
 log = logging.getLogger(__name__)
 
-STATE = ".reel3d"
 """Name of the state folder inside the run folder."""
 RECORDING = "recording.json"
 """File in the state folder of a folder of parts; see `recording.py`."""
@@ -236,6 +235,7 @@ class RunFolder:
             run = run_of_place(path.parent if path.name == JOINED else path)
             if run != path and (run / STATE).is_dir() and not folder._state.is_dir():
                 raise UsageError(f"{path} is a place of the run {run}; give that folder")
+            refuse_folder_of_runs(path)
             if folder.interrupted:
                 if not or_running:
                     raise UsageError(

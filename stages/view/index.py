@@ -19,6 +19,7 @@ from pydantic import Field
 from pipeline.atomic import write_text
 from pipeline.contract import Options, Viewer
 from pipeline.contract.places import further_places
+from pipeline.contract.recording import STATE
 from pipeline.errors import UsageError
 from stages._pages.document import document
 from stages._pages.facts import Facts, read_facts
@@ -29,7 +30,6 @@ __all__ = ["Config", "Model"]
 
 DEPTH = 3
 """Levels of folders that are searched for runs."""
-STATE = ".reel3d"
 """Folder by which a run that has not finished is recognized."""
 MOST_PICTURE_BYTES = 50_000_000
 
@@ -123,7 +123,7 @@ def _card(run: _Run, page: Path, picture_px: int) -> Markup:
     started = str(facts.manifest.get("started", ""))[:16].replace("T", " ")
     lines = [
         f"{span(facts.duration_s)} · {plural(len(counted), 'event')} · {plural(places, 'place')}",
-        started or "no time known",
+        f"{started} UTC" if started else "no time known",
     ]
     labels = sorted({event.label for event in counted})
     picture = _picture(run.folder, picture_px)

@@ -20,7 +20,8 @@ from pipeline.contract.places import (
     other_places_note,
     overlaps_at,
 )
-from pipeline.contract.recording import newest_part
+from pipeline.contract.recording import newest_part, refuse_folder_of_runs
+from pipeline.contract.wall_clock import is_live
 from pipeline.errors import UsageError, did_you_mean
 from stages._rendering.camera_path import (
     fit_intrinsics,
@@ -169,8 +170,11 @@ class Model(Viewer[Config]):
             return read_scene_of_splats(source, self.warn), None
         path = source / SPLATS
         if not path.is_file():
+            refuse_folder_of_runs(source)
             advice = "; `reel3d view` shows its cloud"
-            if (source / "manifest.json").is_file():
+            if (source / "manifest.json").is_file() and is_live(source):
+                advice = "; see report.html there for why"
+            elif (source / "manifest.json").is_file():
                 advice = (
                     "; run `reel3d run … --resume` with the step splat, and see report.html there "
                     "for what failed"

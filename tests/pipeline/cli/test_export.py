@@ -14,6 +14,7 @@ from pipeline.config import exporters
 from pipeline.errors import PartNotMade, UsageError
 from pipeline.storage import RunFolder
 from tests.support import results
+from tests.support.media import numbered, write_video
 
 
 @pytest.fixture(scope="module")
@@ -72,8 +73,40 @@ def test_a_camera_is_not_advised_to_resume(
     assert "give export.flo=on to `reel3d watch`" in capsys.readouterr().err
 
 
+def test_a_format_without_its_input_does_not_hide_the_files_of_the_others(
+    run: pipeline.Run, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    assert run.export("activitynet", "spz") == [run.folder / "activitynet.json"]
+    assert "export.spz needs the splats" in caplog.text
+    assert main(["export", str(run.folder), "--to", "activitynet", "spz"]) == 4
+    printed = capsys.readouterr()
+    assert printed.out == f"{run.folder / 'activitynet.json'}\n"
+    assert "export.spz needs the splats" in printed.err
+
+
+def test_without_poses_their_loss_is_the_reason_and_no_option_is_advised(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    film = write_video(tmp_path / "still.mp4", [numbered(0)] * 12)
+    folder = pipeline.run(film, out=tmp_path / "run", preset="reconstruct").folder
+    RunFolder(folder).write_facts({"probe": {"kind": "camera"}})
+    assert main(["export", str(folder), "--to", "spz"]) == 4
+    assert "pose/colmap found nothing to make them from: no parallax" in capsys.readouterr().err
+    assert main(["render", str(folder), str(tmp_path / "a.png")]) == 2
+    assert "--resume" not in capsys.readouterr().err
+
+
 def test_only_finished_runs_are_exported(tmp_path: Path) -> None:
     assert main(["export", str(tmp_path), "--to", "spz"]) == 2
+
+
+@pytest.mark.parametrize("words", [["export", "--to", "spz"], ["view"], ["render", "a.png"]])
+def test_the_folder_of_several_cameras_is_no_unfinished_run(
+    run: pipeline.Run, tmp_path: Path, capsys: pytest.CaptureFixture[str], words: list[str]
+) -> None:
+    yard = shutil.copytree(run.folder, tmp_path / "yard")
+    assert main([words[0], str(tmp_path), *words[1:]]) == 2
+    assert f"holds run folders; give one of them, such as {yard}" in capsys.readouterr().err
 
 
 def test_all_runs_of_a_folder_are_on_one_page(
@@ -88,6 +121,7 @@ def test_all_runs_of_a_folder_are_on_one_page(
     assert 'href="run/report.html"' in page
     assert "<img onerror" not in page
     assert "Not finished" in page
+    assert f"{run.manifest['started'][:16].replace('T', ' ')} UTC" in page
     assert main(["index", str(tmp_path)]) == 2
     assert "there is no run folder in" in capsys.readouterr().err
 

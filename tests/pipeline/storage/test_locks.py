@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from pipeline.contract.recording import STATE
 from pipeline.errors import OutputError
 from pipeline.storage import RunFolder
-from pipeline.storage.run_folder import RECORDING, STATE
+from pipeline.storage.run_folder import RECORDING
 
 
 def test_a_reader_that_tests_the_lock_refuses_no_run(tmp_path: Path) -> None:
