@@ -6,8 +6,10 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 DEBIAN := $(shell cat docker/debian-packages.txt)
+EXTRAS := --extra decord --extra web --extra rerun --extra serve --extra usd
+OLDEST := build/oldest
 
-.PHONY: demo test test-all setup lint format lock page bench clean
+.PHONY: demo test test-all test-oldest setup lint format lock page bench clean
 
 demo: $(READY)
 	@$(BIN)/python -m tests.demo
@@ -23,6 +25,16 @@ test-all: $(READY) lint
 	@$(PYTEST) $(PARALLEL) || { test $$? = 1 && echo "once more, one by one:" && \
 	  $(PYTEST) --last-failed --last-failed-no-failures none --maxfail 1; }
 
+# The same tests with the lowest version of each dependency that pyproject.toml allows.
+test-oldest: $(READY)
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $(OLDEST)
+	@$(BIN)/uv pip compile pyproject.toml $(EXTRAS) --resolution lowest-direct --python $(OLDEST) \
+	  --only-binary :all: --no-binary docopt --upgrade --quiet -o $(OLDEST)/requirements.txt
+	@$(BIN)/uv pip install --quiet --compile-bytecode --python $(OLDEST) \
+	  -r $(OLDEST)/requirements.txt -e . pytest pytest-xdist 'schemathesis>=4' hatchling editables
+	@$(OLDEST)/bin/python -m stages._kernels >/dev/null
+	@$(OLDEST)/bin/python -m pytest $(PARALLEL) -W ignore::DeprecationWarning
+
 setup: $(READY)
 	@echo "ready: $(BIN)/reel3d --help"
 
@@ -33,8 +45,7 @@ format: $(READY)
 	@$(BIN)/ruff check --fix . ; $(BIN)/ruff format .
 
 lock:
-	@$(BIN)/uv pip compile pyproject.toml \
-	  --extra decord --extra web --extra rerun --extra serve --extra usd --extra dev --universal \
+	@$(BIN)/uv pip compile pyproject.toml $(EXTRAS) --extra dev --universal \
 	  --python-version 3.11 --generate-hashes --no-annotate --no-header --quiet \
 	  --upgrade -o requirements.lock
 
@@ -46,7 +57,7 @@ bench: $(READY)
 	@cat benchmarks/README.md
 
 clean:
-	rm -rf $(VENV) .pytest_cache .ruff_cache
+	rm -rf $(VENV) $(OLDEST) .pytest_cache .ruff_cache
 
 $(READY): requirements.lock pyproject.toml docker/debian-packages.txt
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 13))' || \

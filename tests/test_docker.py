@@ -308,7 +308,7 @@ def test_the_service_on_kubernetes_holds_together(monkeypatch: pytest.MonkeyPatc
     }
     cluster = service()["rayClusterConfig"]
     assert_cluster_holds_together(cluster, claims, ["/runs", "/cache"])
-    config = ServeDeploySchema.model_validate(yaml.safe_load(service()["serveConfigV2"]))
+    config = ServeDeploySchema(**yaml.safe_load(service()["serveConfigV2"]))
     (application,) = config.applications
     (deployment,) = application.deployments
     # As Ray Serve does it on the head, with the token of the pods.

@@ -70,6 +70,7 @@ class Served:
                 self.client.get("/health")
                 return
             except httpx.ConnectError:
+                assert self.process.poll() is None, self.process.communicate()[1]
                 time.sleep(0.05)
 
     def stop(self, how: int = signal.SIGINT) -> None:
