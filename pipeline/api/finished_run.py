@@ -340,7 +340,7 @@ class Run:
             **options: Options by format.
 
         Raises:
-            UsageError: A format or option is invalid, or the run has not saved what it needs.
+            UsageError: A format or option is invalid, or the run has not saved what they need.
             PartNotMade: No format can hold the result. If only some fail, warnings are logged.
         """
         done = export(self._root, exporters(formats, options=options), _log)

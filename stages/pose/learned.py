@@ -153,7 +153,14 @@ class Model(StructureFromMotion[Config]):
         """
         super().fetch()
         require("kornia")
-        self._networks("cpu")
+        import torch
+
+        # This may be the process of the user, whose setting must stay.
+        threads = torch.get_num_threads()
+        try:
+            self._networks("cpu")
+        finally:
+            torch.set_num_threads(threads)
 
     def open(self, context: Context) -> None:
         """Load the networks.

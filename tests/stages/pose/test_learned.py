@@ -475,6 +475,21 @@ def test_weights_of_another_network_are_refused_before_a_run_begins(files: Path)
         stage.fetch()
 
 
+@pytest.mark.parametrize(
+    ("features", "matcher"), [("xfeat", "lightglue"), ("superpoint", "nearest")]
+)
+def test_the_check_of_good_weights_keeps_the_threads_of_the_caller(
+    files: Path, features: str, matcher: str
+) -> None:
+    before = torch.get_num_threads()
+    torch.set_num_threads(2)
+    try:
+        Model(Config(**options(files, features, matcher))).fetch()
+        assert torch.get_num_threads() == 2
+    finally:
+        torch.set_num_threads(before)
+
+
 def test_without_weights_a_growing_place_is_advised_to_keep_growing() -> None:
     stage = learned_odometry.Model(learned_odometry.Config())
     assert {weights.instead for weights in stage.weights} == {"pose.model=odometry"}
