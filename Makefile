@@ -25,7 +25,8 @@ test-all: $(READY) lint
 	@$(PYTEST) $(PARALLEL) || { test $$? = 1 && echo "once more, one by one:" && \
 	  $(PYTEST) --last-failed --last-failed-no-failures none --maxfail 1; }
 
-# The same tests with the lowest version of each dependency that pyproject.toml allows.
+# The same tests with the lowest version of each dependency that pyproject.toml allows; their
+# own warnings are no errors.
 test-oldest: $(READY)
 	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $(OLDEST)
 	@$(BIN)/uv pip compile pyproject.toml $(EXTRAS) --resolution lowest-direct --python $(OLDEST) \
@@ -33,7 +34,7 @@ test-oldest: $(READY)
 	@$(BIN)/uv pip install --quiet --compile-bytecode --python $(OLDEST) \
 	  -r $(OLDEST)/requirements.txt -e . pytest pytest-xdist 'schemathesis>=4' hatchling editables
 	@$(OLDEST)/bin/python -m stages._kernels >/dev/null
-	@$(OLDEST)/bin/python -m pytest $(PARALLEL) -W ignore::DeprecationWarning
+	@$(OLDEST)/bin/python -m pytest $(PARALLEL) -W default
 
 setup: $(READY)
 	@echo "ready: $(BIN)/reel3d --help"
