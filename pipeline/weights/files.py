@@ -12,7 +12,7 @@ import functools
 import hashlib
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -61,7 +61,7 @@ class Weights:
     """Published hash, or its first digits."""
     path: Path
     """Path of the file on this machine, even if not yet downloaded."""
-    instead: str = ""
+    instead: str = field(default="", compare=False)
     """Alternative that needs no weights, such as `flow.model=dis`."""
 
     @property
