@@ -102,7 +102,9 @@ def served(application: Any, host: str, port: int) -> Generator[None]:
             serve.start(http_options={"host": host, "port": port}, logging_config=LOGS)
             serve.run(application, name=NAME, route_prefix="/", logging_config=LOGS)
         except Exception as error:
-            raise UsageError(f"Ray Serve does not start: {line_of(error)}") from error
+            # The text of an error of a remote call begins with its traceback.
+            why = line_of(getattr(error, "cause", None) or error)
+            raise UsageError(f"Ray Serve does not start: {why}") from error
         _reach(host, port)
         yield
     finally:
