@@ -43,7 +43,8 @@ _KERNELS = "runpy.run_module('stages._kernels', run_name='__main__')"
 
 DISTRIBUTIONS = {"cv2": "opencv-python-headless"}
 NATIVE = {
-    "av": "_core*.so",
+    # `_core`, or `_bundle` in 19.2.
+    "av": "_[bc]*.so",
     "cv2": "cv2*.so",
     "decord": "libdecord.so",
     "numba": "../llvmlite/binding/libllvmlite.so",

@@ -122,8 +122,12 @@ def woven(first: Image, second: Image, *, top_first: bool, pix_fmt: str) -> av.V
     ]
     upper, lower = frames if top_first else frames[::-1]
     out = av.VideoFrame(upper.width, upper.height, pix_fmt)
-    for plane, even, odd in zip(out.planes, upper.planes, lower.planes, strict=True):
-        rows = np.frombuffer(even, np.uint8).reshape(-1, even.line_size).copy()
-        rows[1::2] = np.frombuffer(odd, np.uint8).reshape(-1, odd.line_size)[1::2]
+    for plane, *fields in zip(out.planes, upper.planes, lower.planes, strict=True):
+        rows = np.zeros((plane.height, plane.line_size), np.uint8)
+        for parity, source in enumerate(fields):
+            # The padding of the lines may differ.
+            width = min(source.line_size, plane.line_size)
+            lines = np.frombuffer(source, np.uint8).reshape(-1, source.line_size)
+            rows[parity::2, :width] = lines[parity::2, :width]
         plane.update(rows.tobytes())
     return out

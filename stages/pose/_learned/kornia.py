@@ -193,7 +193,10 @@ def _fill(network: Any, tensors: Mapping[str, Any], weights: Weights, what: str)
     tables = {
         name: table for name, table in network.named_buffers() if not name.endswith(statistics)
     }
-    fit(network, {**tables, **tensors}, weights, what)
+    # Which of them a state dict has depends on the version of kornia.
+    unsaved = tables.keys() - network.state_dict().keys()
+    kept = {name: one for name, one in {**tables, **tensors}.items() if name not in unsaved}
+    fit(network, kept, weights, what)
     check_finite(network, weights)
 
 
