@@ -12,10 +12,11 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from pipeline.atomic import disk_errors
+from pipeline.contract.recording import STATE
 
 __all__ = ["FEED", "append_to_feed"]
 
-FEED = ".reel3d/feed.jsonl"
+FEED = f"{STATE}/feed.jsonl"
 """File in the run folder."""
 
 

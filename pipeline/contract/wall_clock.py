@@ -11,9 +11,11 @@ import json
 from pathlib import Path
 from typing import Any
 
+from pipeline.contract.recording import STATE
+
 __all__ = ["FACTS", "is_live", "started_at", "utc_text"]
 
-FACTS = ".reel3d/facts.json"
+FACTS = f"{STATE}/facts.json"
 """File in the run folder with the properties of the source, written as soon as it is open."""
 
 EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)

@@ -20,6 +20,7 @@ import numpy as np
 from pipeline.atomic import disk_errors
 from pipeline.contract import Array, Embeddings
 from pipeline.contract.read_back import read_back
+from pipeline.contract.wall_clock import FACTS
 from pipeline.errors import UsageError, require
 from pipeline.storage import RunFolder
 
@@ -75,7 +76,7 @@ def encoder_of(run: Path) -> tuple[str, str] | None:
 
 
 def _is_run(path: Path) -> bool:
-    return (path / "manifest.json").is_file() or (path / ".reel3d" / "facts.json").is_file()
+    return (path / "manifest.json").is_file() or (path / FACTS).is_file()
 
 
 def _runs_below(path: Path, levels: int, or_running: bool) -> Iterator[Path]:

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from pipeline.contract import Points, Splats, Stage, Views
+from pipeline.contract.recording import STATE
 from pipeline.errors import OutputError
 from stages._gaussians.quality import Quality
 from stages.splat._checkpoint import key_of, read, write
@@ -25,7 +26,7 @@ from stages.splat._train import Trainer
 
 __all__ = ["Session"]
 
-CHECKPOINT = ".reel3d/splat.checkpoint"
+CHECKPOINT = f"{STATE}/splat.checkpoint"
 CHECKPOINT_EVERY_S = 20.0
 REPORT_EVERY_S = 2.0
 RISES_DB = 0.1
