@@ -157,17 +157,17 @@ def _arguments(
 def _why_not_made(folder: RunFolder, lacking: Iterable[type]) -> str:
     """Return which stage did not make these messages, or what they are made from, and why."""
     stages = {name: ports(find(*name.split("/", 1))) for name in folder.entries}
-    wanted = direct = set(lacking) & set(STREAM_LEVEL)
-    # Each round goes one stage further up the chain.
-    for _ in stages:
-        for name, wiring in stages.items():
-            entry, makes = folder.entries[name], set(wiring.makes)
+    pending = [(kind, True) for kind in lacking]
+    while pending:
+        kind, direct = pending.pop(0)
+        makers = [name for name in stages if kind in STREAM_LEVEL and kind in stages[name].makes]
+        for name in makers:
+            entry, wiring = folder.entries[name], stages.pop(name)
             why = f": {entry.meter.losses[-1].why}" if entry.meter.losses else ""
             if entry.state == "skipped":
-                if makes & wanted:
-                    wanted = wanted | set(wiring.required.values()) & set(STREAM_LEVEL)
-            elif makes & direct:
+                pending += [(needed, False) for needed in wiring.required.values()]
+            elif direct:
                 return f"{name} found none{why}"
-            elif makes & wanted and entry.state == "not made":
+            elif entry.state == "not made":
                 return f"{name} found nothing to make them from{why}"
     return ""
