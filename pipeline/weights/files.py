@@ -11,6 +11,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import os
+import pickle
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -38,6 +39,8 @@ YES = ("1", "on", "yes", "true")
 SUFFIXES = (".safetensors", ".pth", ".pt")
 UNKNOWN = "unknown"
 """License of weights that do not state one."""
+LEGACY_START = pickle.dumps(0x1950A86A20F9469CFC6C, protocol=2)
+"""Magic number at the start of the files of PyTorch before 1.6."""
 MOST_NAMED = 3
 """Largest number of tensors listed in an error."""
 
@@ -226,15 +229,7 @@ def read_tensors(path: Path, *, within: str = "") -> dict[str, Any]:
         else:
             read = torch.load(path, map_location="cpu", weights_only=True)
     except Exception as error:
-        if "weights_only" in str(error) or "WeightsUnpickler" in str(error):
-            raise UsageError(
-                f"{path} is a pickle that holds more than tensors and could run code, so it is not "
-                "read; save its state_dict with safetensors.torch.save_file"
-            ) from None
-        raise UsageError(
-            f"{path} cannot be read as weights ({one_line(error)}); it may be truncated: fetch or "
-            "save it again"
-        ) from None
+        raise UsageError(f"{path} {_why_unread(path, error)}") from None
     if within and isinstance(read, Mapping) and isinstance(read.get(within), Mapping):
         read = read[within]
     if not isinstance(read, Mapping) or not all(
@@ -242,6 +237,27 @@ def read_tensors(path: Path, *, within: str = "") -> dict[str, Any]:
     ):
         raise UsageError(f"{path} holds no state_dict (names and tensors); save that of the model")
     return {str(name): tensor for name, tensor in read.items()}
+
+
+def _why_unread(path: Path, error: Exception) -> str:
+    """Return why a file was not read, and what to do. PyTorch blames pickles for any content."""
+    why = one_line(error)
+    if isinstance(error, pickle.UnpicklingError):
+        with path.open("rb") as file:
+            start = file.read(len(LEGACY_START))
+        advice = "save its state_dict with safetensors.torch.save_file"
+        if start == LEGACY_START and "zipfile" in str(error):
+            return (
+                "has the format of PyTorch before 1.6, which this PyTorch cannot read safely; if "
+                f"you trust the file, load it and {advice}"
+            )
+        if start.startswith((pickle.PROTO, b"PK")):
+            return (
+                "is a pickle that holds more than tensors and could run code, so it is not read; "
+                + advice
+            )
+        why = "it is no file of PyTorch"
+    return f"cannot be read as weights ({why}); it may be truncated: fetch or save it again"
 
 
 def fit(module: Any, tensors: Mapping[str, Any], weights: Weights, what: str) -> None:

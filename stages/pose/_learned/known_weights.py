@@ -1,6 +1,6 @@
 """Weights that learned front ends can download: URLs and licenses.
 
-Kornia's URLs and file names in torch's cache are those in its own source (0.9), so that files
+Kornia's URLs and file names in torch's cache are those in its own source (0.10), so that files
 downloaded by kornia are found. It publishes no hashes of them.
 
 Licenses: cvg/LightGlue lists LightGlue's own weights and DISK's under Apache-2.0 and ALIKED's
@@ -48,8 +48,9 @@ DETECTORS = {
         task=FEATURES,
         license="Apache-2.0",
         nbytes=4_400_000,
-        url=f"{KORNIA}/disk/resolve/main/depth-save.pth",
-        file="depth-save.pth",
+        # The original has the format of PyTorch before 1.6, which 2.16 does not read safely.
+        url=f"{KORNIA}/disk/resolve/14c67d3efe7859535775a66453e0de6e197cae81/depth-save.safetensors",
+        file="depth-save.safetensors",
     ),
     "xfeat": _KnownWeights(
         id="xfeat",

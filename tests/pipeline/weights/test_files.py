@@ -120,6 +120,7 @@ class Harm:
         ("a.pth", pickle.dumps(Harm()), "pickle that holds more than tensors"),
         ("a.pth", b"PK\x03\x04 torn", "cannot be read as weights"),
         ("a.pth", b"", "cannot be read as weights"),
+        ("a.pth", b"<html>Log in</html>", "cannot be read as weights .it is no file of PyTorch"),
         ("a.safetensors", b"\x10\0\0\0\0\0\0\0{}", "cannot be read as weights"),
         ("a.safetensors", b"", "cannot be read as weights"),
     ],
@@ -133,6 +134,15 @@ def test_only_tensors_are_read(
         read_tensors(tmp_path / name)
     assert "\n" not in str(told.value)
     assert not (tmp_path / "harm").exists()
+
+
+def test_the_old_format_of_pytorch_is_read_or_named(tmp_path: Path) -> None:
+    torch.save({"a": torch.ones(2)}, tmp_path / "a.pth", _use_new_zipfile_serialization=False)
+    if torch.__version__ < "2.16":
+        assert read_tensors(tmp_path / "a.pth")["a"].tolist() == [1, 1]
+        return
+    with pytest.raises(UsageError, match=r"has the format of PyTorch before 1\.6"):
+        read_tensors(tmp_path / "a.pth")
 
 
 @pytest.mark.parametrize("saved", [[torch.zeros(1)], {"net": {"a": torch.zeros(1)}}, {"a": 1}])

@@ -546,6 +546,7 @@ def test_weights_that_nothing_reads_are_refused(chosen: dict[str, str], says: st
         Config(**chosen)
 
 
+@pytest.mark.skipif(kornia.__version__.startswith("0.9."), reason="it has the old address of DISK")
 def test_the_addresses_are_kornias_own() -> None:
     from kornia.feature.aliked import aliked
     from kornia.feature.disk import disk
