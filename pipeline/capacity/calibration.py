@@ -73,8 +73,9 @@ def make_film(path: Path, *, width: int, height: int, fps: float, seconds: float
     wall = np.asarray(wall, np.uint8)
     with av.open(str(path), "w") as container:
         stream: Any = container.add_stream("libx264", rate=round(fps))
-        stream.width, stream.height, stream.pix_fmt = width, height, "yuv420p"
-        stream.options = {"crf": "23", "preset": "veryfast", "g": "60"}
+        encoder = stream.codec_context
+        encoder.width, encoder.height, encoder.pix_fmt = width, height, "yuv420p"
+        encoder.options = {"crf": "23", "preset": "veryfast", "g": "60"}
         for number in range(round(fps * seconds)):
             t = number / fps
             x = int(128 + 110 * np.sin(0.9 * t) + 10 * np.sin(5 * t))

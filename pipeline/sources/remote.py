@@ -230,7 +230,8 @@ def explain(error: Exception, source: Source) -> NoReturn:
         why = f"the server was silent for {SILENCE_S} s"
     elif name in ("ClientPayloadError", "ServerDisconnectedError", "ConnectionResetError"):
         why = "the connection broke off again and again"
-    elif name == "NonHttpUrlRedirectClientError":
+    elif name == "NonHttpUrlRedirectClientError" or str(cause) == "URL should be absolute":
+        # The second is from fsspec, where it looks at a redirect before aiohttp does.
         why = "the server sends us on to something that is not HTTP"
     else:
         why = f"{name}: {scrub(str(cause), source.uri, mask(source.uri))}"

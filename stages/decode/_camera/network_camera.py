@@ -37,7 +37,7 @@ lost."""
 LONGEST_LOGIN, LONGEST_PATH = 127, 2047
 """Lengths at which FFmpeg (8.1) silently cuts `user:password`, and the path with its query."""
 MOST_REDIRECTS = 20
-"""Number of redirects beyond which they count as a loop, as in browsers. FFmpeg has no limit: it
+"""Number of redirects beyond which they count as a loop, as in browsers. Before PyAV 19.2, FFmpeg
 follows them until `connect_s` has passed, and then fails with an arbitrary error."""
 
 IS_IT_ON = "check the address, and that the camera is on"
@@ -151,7 +151,7 @@ class NetworkCamera:
         self, error: Exception, log: str, *, connected: bool, silence: str
     ) -> Trouble | None:
         """Return what an error means; see `CameraInput`."""
-        if log.count("Redirecting to ") > MOST_REDIRECTS:
+        if log.count("Redirecting to ") > MOST_REDIRECTS or "Too many RTSP redirects" in log:
             return Trouble("it redirects in a loop", "check the address, and any relay in between")
         if isinstance(error, av.error.HTTPClientError) and (trouble := _too_long(self._uri)):
             return trouble

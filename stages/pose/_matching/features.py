@@ -120,7 +120,8 @@ def match(a: Features, b: Features, *, ratio: float = 0.85) -> Array:
     mutual = first >= cosine.max(0)[best]
     cosine[rows, best] = -1
     second = cosine.max(1)
-    angle = np.arccos(np.clip(first, -1, 1))
+    # Angles below 2 mrad are rounding, which must not decide between equal descriptors.
+    angle = np.arccos(np.clip(first, -1, 1 - 2e-6))
     # 0.7 rad is COLMAP's maximum distance of a match.
     good = mutual & (angle < 0.7) & (angle < ratio * np.arccos(np.clip(second, -1, 1)))
     return np.stack([rows[good], best[good]], axis=1)
