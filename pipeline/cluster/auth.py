@@ -7,12 +7,15 @@ a server that has asked for it.
 from __future__ import annotations
 
 import os
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from pipeline.cluster.ray_internals import read_token
 from pipeline.errors import UsageError
 
-__all__ = ["PLACES", "Token", "find_token"]
+__all__ = ["PLACES", "Token", "find_token", "ray_auth"]
 
 PLACES = "--token-file, RAY_AUTH_TOKEN, RAY_AUTH_TOKEN_PATH or ~/.ray/auth_token"
 LONGEST = 4096
@@ -44,6 +47,28 @@ def find_token(file: Path | None = None) -> Token | None:
         return _read(Path(named), f"RAY_AUTH_TOKEN_PATH {named}")
     usual = Path.home() / ".ray" / "auth_token"
     return _read(usual, str(usual)) if usual.is_file() else None
+
+
+@contextmanager
+def ray_auth(**variables: str) -> Generator[None]:
+    """Within the block, Ray and its daemons have these variables, such as `RAY_AUTH_MODE`."""
+    before = {name: os.environ.get(name) for name in variables}
+
+    def restore() -> None:
+        for name, value in before.items():
+            os.environ.pop(name, None)
+            if value is not None:
+                os.environ[name] = value
+
+    os.environ |= variables
+    if not read_token():
+        # A cluster would refuse a driver with other token settings than its own.
+        restore()
+    try:
+        yield
+    finally:
+        restore()
+        read_token()
 
 
 def _read(path: Path, origin: str) -> Token:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Generator
 from contextlib import contextmanager
 from typing import Any
 
-from pipeline.cluster.auth import Token, find_token
+from pipeline.cluster.auth import Token, find_token, ray_auth
 from pipeline.cluster.idle_actors import IdleActorPool
 from pipeline.cluster.liveness import Liveness
 from pipeline.cluster.local_ray import line_of, own, own_signals
@@ -163,31 +163,28 @@ def joined(
 @contextmanager
 def _others(address: str) -> Generator[None]:
     """Connect to a cluster that is already running."""
-    token = find_token()
-    if token is not None:
-        os.environ.setdefault("RAY_AUTH_MODE", "token")
     import ray
 
     if address == "auto":
         address = os.environ.get("RAY_ADDRESS") or _found_here()
-    _knock(address, token)
     # Workers of a private cluster inherit these.
     live = {name: os.environ[name] for name in LIVE_SETTINGS if name in os.environ}
-    try:
+    with ray_auth(RAY_AUTH_MODE=_auth_mode(address)):
         try:
-            with loopback(_only_on_loopback(address)), silent_daemons(), own_search_path():
-                ray.init(
-                    address=address,
-                    runtime_env={"env_vars": live} if live else None,
-                    log_to_driver=False,
-                    logging_level=logging.ERROR,
-                )
-        except Exception as error:
-            why = line_of(error)
-            raise UsageError(f"the Ray cluster at {address} does not let us in: {why}") from error
-        yield
-    finally:
-        ray.shutdown()
+            try:
+                with loopback(_only_on_loopback(address)), silent_daemons(), own_search_path():
+                    ray.init(
+                        address=address,
+                        runtime_env={"env_vars": live} if live else None,
+                        log_to_driver=False,
+                        logging_level=logging.ERROR,
+                    )
+            except Exception as error:
+                refused = f"the Ray cluster at {address} does not let us in"
+                raise UsageError(f"{refused}: {line_of(error)}") from error
+            yield
+        finally:
+            ray.shutdown()
 
 
 def _only_on_loopback(address: str) -> bool:
@@ -217,11 +214,29 @@ def _found_here() -> str:
     )
 
 
-def _knock(address: str, token: Token | None) -> None:
-    """Check the connection early: Ray itself reports errors after a minute or not at all.
+def _auth_mode(address: str) -> str:
+    """Return the `RAY_AUTH_MODE` of a cluster. One without a token refuses clients that send one.
 
     Raises:
         UsageError: The server does not respond, is not a Ray cluster, or the token is wrong.
+    """
+    if _admits(address, None):
+        return "disabled"
+    token = find_token()
+    if token is not None and _admits(address, token):
+        return "token"
+    got = f"the one of {token.origin} is not its own" if token else "there is none"
+    raise UsageError(
+        f"the Ray cluster at {address} asks for a token, and {got}; set RAY_AUTH_TOKEN_PATH to "
+        "the file that it was started with"
+    )
+
+
+def _admits(address: str, token: Token | None) -> bool:
+    """Return whether a cluster accepts a token; Ray itself says so after a minute or not at all.
+
+    Raises:
+        UsageError: The server does not respond, or is not a Ray cluster.
     """
     if not re.fullmatch(r"[^/\s]+:\d+", address):
         raise UsageError(
@@ -242,17 +257,14 @@ def _knock(address: str, token: Token | None) -> None:
         except grpc.RpcError as error:
             code: Any = getattr(error, "code", lambda: None)()
             if code == grpc.StatusCode.UNAUTHENTICATED:
-                got = f"the one of {token.origin} is not its own" if token else "there is none"
-                raise UsageError(
-                    f"the Ray cluster at {address} asks for a token, and {got}; set "
-                    "RAY_AUTH_TOKEN_PATH to the file that it was started with"
-                ) from None
+                return False
             if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 raise UsageError(
                     f"no Ray cluster answers at {address}; is it running there (`ray status`), and "
                     "does nothing between block the port?"
                 ) from None
             raise UsageError(f"the server at {address} is not a Ray cluster ({code})") from None
+    return True
 
 
 def _on(node: str, *, soft: bool) -> Any:

@@ -15,13 +15,13 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from pipeline.cluster.auth import ray_auth
 from pipeline.cluster.ray_internals import (
     loopback,
     only_what_is_needed,
     own_process_groups,
     own_search_path,
     patient_start,
-    read_token,
     silent_daemons,
 )
 from pipeline.errors import UsageError
@@ -54,33 +54,24 @@ def own(cores: int | None, store_bytes: int | None) -> Generator[None]:
     """Start a private cluster; on exit, stop it and remove its files."""
     _sweep()
     folder = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
-    before = {name: os.environ.get(name) for name in ("RAY_AUTH_MODE", "RAY_AUTH_TOKEN")}
-    os.environ |= {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": secrets.token_hex(16)}
-    import ray
+    with ray_auth(RAY_AUTH_MODE="token", RAY_AUTH_TOKEN=secrets.token_hex(16)):
+        import ray
 
-    if not read_token():
-        # The cluster would refuse a driver with other token settings.
-        del os.environ["RAY_AUTH_MODE"], os.environ["RAY_AUTH_TOKEN"]
-    try:
         try:
-            with loopback(True), silent_daemons(), only_what_is_needed():
-                start_ray(
-                    num_cpus=cores or cpu_count(),
-                    object_store_memory=store_bytes or _store_bytes(),
-                    _temp_dir=str(folder),
-                    _system_config=SETTINGS,
-                )
-        except Exception as error:
-            raise UsageError(f"Ray does not start on this machine: {line_of(error)}") from error
-        yield
-    finally:
-        ray.shutdown()
-        for name, value in before.items():
-            os.environ.pop(name, None)
-            if value is not None:
-                os.environ[name] = value
-        read_token()
-        shutil.rmtree(folder, ignore_errors=True)
+            try:
+                with loopback(True), silent_daemons(), only_what_is_needed():
+                    start_ray(
+                        num_cpus=cores or cpu_count(),
+                        object_store_memory=store_bytes or _store_bytes(),
+                        _temp_dir=str(folder),
+                        _system_config=SETTINGS,
+                    )
+            except Exception as error:
+                raise UsageError(f"Ray does not start on this machine: {line_of(error)}") from error
+            yield
+        finally:
+            ray.shutdown()
+            shutil.rmtree(folder, ignore_errors=True)
 
 
 def start_ray(**options: Any) -> None:

@@ -1,13 +1,12 @@
 """All patches of private APIs of Ray, in one place.
 
-Ray 2.60 has no public alternative to these. If another version lacks a name, the patch has no
+Ray 2.61 has no public alternative to these. If another version lacks a name, the patch has no
 effect and a warning says what is lost; the run continues.
 """
 
 from __future__ import annotations
 
 import importlib
-import json
 import logging
 import os
 import subprocess
@@ -166,8 +165,7 @@ def read_token() -> bool:
         from ray import _raylet
 
         internals: Any = _raylet
-        mode = os.environ.get("RAY_AUTH_MODE", "disabled")
-        internals.Config.initialize(json.dumps({"AUTH_MODE": mode}))
+        internals.Config.initialize("")
         internals.AuthenticationTokenLoader.instance().reset_cache()
     except (ImportError, AttributeError) as error:
         log.warning("this version of Ray does not read its token again: %s", error)

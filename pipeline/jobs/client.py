@@ -252,7 +252,8 @@ def _client(url: str, token: Token | None) -> Any:
             more = {"timeout": (CONNECT_S, ANSWER_S), "allow_redirects": False, **more}
             return super()._do_request(method, endpoint, **more)
 
-    headers = {"Authorization": f"Bearer {token.secret}"} if token else None
+    # Without the header, Ray's client would demand a token, and send it to a cluster that has none.
+    headers = {"Authorization": f"Bearer {token.secret}" if token else ""}
     # In Ray's client these take precedence over the address that the user gave.
     names = {"RAY_API_SERVER_ADDRESS", "RAY_ADDRESS"} & os.environ.keys()
     kept = {name: os.environ.pop(name) for name in names}

@@ -1,6 +1,5 @@
 """Jobs on a real Ray head with its token on, and every way there that fails."""
 
-import contextlib
 import http.server
 import json
 import os
@@ -8,11 +7,9 @@ import re
 import secrets
 import shlex
 import shutil
-import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import tomllib
@@ -21,7 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 
 from pipeline.cli import jobs
@@ -34,77 +30,18 @@ from pipeline.jobs import preflight, submission
 from pipeline.jobs.status import exit_code, reason
 from pipeline.jobs.submission import Order, absolute, pack
 from tests.support.paths import ROOT
+from tests.support.ray_head import Head, free_port, joining, ray_head
 from tests.support.rtsp_server import Loopback
 
 Say = pytest.CaptureFixture[str]
 Command = Callable[..., tuple[int, str, str]]
 
 
-@dataclass(frozen=True)
-class Head:
-    address: str
-    token: str
-
-
-def _port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
-
-
 @pytest.fixture(scope="module")
 def head() -> Iterator[Head]:
-    """A Ray head of two cores with its dashboard, for all tests of this file."""
-    token, dashboard = secrets.token_hex(16), _port()
-    temporary = Path(tempfile.mkdtemp(prefix="rj", dir="/tmp"))
-    program = Path(sys.executable).parent
-    command = f"{program}/ray start --head --block --disable-usage-stats --num-cpus 2"
-    command += f" --node-ip-address 127.0.0.1 --port {_port()} --ray-client-server-port {_port()}"
-    command += f" --dashboard-host 127.0.0.1 --dashboard-port {dashboard}"
-    # Jobs go through the agent, whose port is a fixed one: another Ray on this machine has it.
-    command += f" --dashboard-agent-listen-port {_port()}"
-    command += f" --object-store-memory 80000000 --temp-dir {temporary}"
-    environment = {
-        **{name: value for name, value in os.environ.items() if not name.startswith("RAY_")},
-        "PATH": f"{program}:{os.environ['PATH']}",
-        "RAY_AUTH_MODE": "token",
-        "RAY_AUTH_TOKEN": token,
-        # Ray ends itself if its agent does not register in time, 30 s by default.
-        "RAY_agent_register_timeout_ms": "300000",
-        # Jobs must find what they bring along, not the folder that Ray was started from.
-        "REEL3D_CACHE": str(temporary / "cache"),
-    }
-    with (temporary / "log").open("w") as log:
-        ray = subprocess.Popen(
-            command.split(),
-            env=environment,
-            cwd=temporary,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-            # As a script that starts Ray in the background does; a job must end in order even so.
-            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_IGN),
-        )
-    try:
-        _await(lambda: _listens(dashboard), 180, (temporary / "log").read_text)
-        yield Head(f"http://127.0.0.1:{dashboard}", token)
-    finally:
-        family = [psutil.Process(ray.pid), *psutil.Process(ray.pid).children(recursive=True)]
-        ray.terminate()
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            ray.wait(10)
-        for process in family:
-            with contextlib.suppress(psutil.NoSuchProcess):
-                process.kill()
-        ray.wait()
-        # Who still writes would make the folder again while it is removed.
-        psutil.wait_procs(family, 20)
-        shutil.rmtree(temporary, ignore_errors=True)
-
-
-def _listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+    """A Ray head with a token, for all tests of this file."""
+    with ray_head(secrets.token_hex(16)) as started:
+        yield started
 
 
 def _await(
@@ -304,6 +241,14 @@ def test_tokens(head: Head, tmp_path: Path, capfd: Say, monkeypatch: pytest.Monk
     assert status()[0] == 0
 
 
+@pytest.mark.slow
+def test_a_driver_joins_with_the_right_token_only(head: Head, tmp_path: Path) -> None:
+    assert "asks for a token, and there is none" in joining(head, tmp_path)
+    wrong = joining(head, tmp_path, RAY_AUTH_TOKEN="wrong")
+    assert "asks for a token, and the one of RAY_AUTH_TOKEN is not its own" in wrong
+    assert joining(head, tmp_path, RAY_AUTH_TOKEN=head.token) == "2.0 cores"
+
+
 class _Elsewhere(http.server.BaseHTTPRequestHandler):
     """Something that answers at the address and is no fitting cluster."""
 
@@ -364,7 +309,7 @@ def test_nobody_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_server, "ANSWER_S", 1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         ways = {
-            f"127.0.0.1:{_port()}": "connection refused",
+            f"127.0.0.1:{free_port()}": "connection refused",
             "http://nobody.invalid:8265": "there is no host 'nobody.invalid'",
             f"127.0.0.1:{silent.getsockname()[1]}": "does not answer",
             "ray://head:10001": "is not the address of a cluster's dashboard",
