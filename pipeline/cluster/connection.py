@@ -150,9 +150,9 @@ def joined(
     os.environ.setdefault("RAY_IGNORE_UNHANDLED_ERRORS", "1")
     job = os.environ.get("REEL3D_JOB") or secrets.token_hex(4)
     there = own(cores, store_bytes) if address is None else _others(address)
-    with own_signals() as take_signals, there:
+    with own_signals() as take_signals, Liveness(own=address is None) as liveness, there:
         take_signals()
-        with Liveness() as liveness:
+        with liveness.watching():
             cluster = Cluster(job, share, own=address is None, liveness=liveness)
             try:
                 yield cluster

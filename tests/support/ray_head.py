@@ -25,6 +25,7 @@ class Head:
     gcs: str
     """HOST:PORT for drivers."""
     token: str
+    process: psutil.Process
 
 
 def free_port() -> int:
@@ -34,7 +35,7 @@ def free_port() -> int:
 
 
 @contextlib.contextmanager
-def ray_head(token: str) -> Generator[Head]:
+def ray_head(token: str, **variables: str) -> Generator[Head]:
     """Start a head of two cores with its dashboard; without authentication if `token` is empty."""
     port, dashboard = free_port(), free_port()
     temporary = Path(tempfile.mkdtemp(prefix="rj", dir="/tmp"))
@@ -49,6 +50,7 @@ def ray_head(token: str) -> Generator[Head]:
         **{name: value for name, value in os.environ.items() if not name.startswith("RAY_")},
         "PATH": f"{program}:{os.environ['PATH']}",
         "PYTHONUNBUFFERED": "1",
+        **variables,
         "RAY_AUTH_MODE": "token" if token else "disabled",
         "RAY_AUTH_TOKEN": token,
         # Ray ends itself if its agent does not register in time, 30 s by default.
@@ -67,15 +69,16 @@ def ray_head(token: str) -> Generator[Head]:
             # As a script that starts Ray in the background does; a job must end in order even so.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_IGN),
         )
+    started = psutil.Process(ray.pid)
     try:
         until = time.monotonic() + 180
         # The dashboard listens before the node has joined.
         while not (_listens(dashboard) and "runtime started" in (temporary / "log").read_text()):
             assert time.monotonic() < until, (temporary / "log").read_text()
             time.sleep(0.1)
-        yield Head(f"http://127.0.0.1:{dashboard}", f"127.0.0.1:{port}", token)
+        yield Head(f"http://127.0.0.1:{dashboard}", f"127.0.0.1:{port}", token, started)
     finally:
-        family = [psutil.Process(ray.pid), *psutil.Process(ray.pid).children(recursive=True)]
+        family = [started, *started.children(recursive=True)]
         ray.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             ray.wait(10)

@@ -22,7 +22,6 @@ import pipeline
 from pipeline.cli.main import main
 from pipeline.cluster import connection, ray_backend
 from pipeline.cluster.connection import Cluster, joined
-from pipeline.cluster.liveness import Liveness
 from pipeline.cluster.stage_actor import StageActor
 from pipeline.config import load, presets
 from pipeline.contract import Context, Source
@@ -533,8 +532,6 @@ def test_a_machine_is_lost(cluster: Cluster, tmp_path: Path) -> None:
             strategy = NodeAffinitySchedulingStrategy(second.node_id, soft=False)
             return {"scheduling_strategy": strategy}
 
-    # Made before there are machines: one of them ends on purpose.
-    liveness = Liveness()
     nodes, second = add_machine()
     source = film(tmp_path, frames=61, size=(320, 180))
     words = ("keyframe.model=none", "flow.model=accident", "flow.seconds=0.1")
@@ -544,10 +541,9 @@ def test_a_machine_is_lost(cluster: Cluster, tmp_path: Path) -> None:
             nodes.remove_node(second, allow_graceful=False)
 
     try:
-        both = Away("two", 1.0, own=False, liveness=liveness)
+        both = Away("two", 1.0, own=False, liveness=cluster.liveness)
         assert both.nodes == 2
-        with liveness:
-            (ended,) = together(both, [(source, tmp_path / "out")], *words, hook=goes)
+        (ended,) = together(both, [(source, tmp_path / "out")], *words, hook=goes)
         both.idle_actors.trim(0)
     finally:
         if nodes.worker_nodes:
