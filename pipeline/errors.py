@@ -24,6 +24,7 @@ import importlib.util
 import sys
 from collections.abc import Iterable
 from types import ModuleType
+from typing import Any
 
 __all__ = [
     "NAMED",
@@ -130,15 +131,20 @@ def later(module: str) -> ModuleType:
     """
     if module in sys.modules:
         return sys.modules[module]
-    spec = importlib.util.find_spec(module)
-    if spec is None or spec.loader is None:
+    if importlib.util.find_spec(module) is None:
         raise UsageError(f"{module} is not installed; pip install {module}")
-    loader = importlib.util.LazyLoader(spec.loader)
-    spec.loader = loader
-    lazy = importlib.util.module_from_spec(spec)
-    sys.modules[module] = lazy
-    loader.exec_module(lazy)
-    return lazy
+    return _LazyModule(module)
+
+
+class _LazyModule(ModuleType):
+    """Proxy of a module, which imports it when an attribute is read.
+
+    Unlike those of `importlib.util.LazyLoader`, it is not in `sys.modules`. Importing torch reads
+    attributes of all that are, and pycolmap would then replace the handler of SIGTERM.
+    """
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(importlib.import_module(self.__name__), name)
 
 
 def require(module: str, *, extra: str | None = None) -> ModuleType:

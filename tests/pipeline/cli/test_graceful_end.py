@@ -95,3 +95,21 @@ sys.exit(main())
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
     assert (done.returncode, done.stderr) == (2, b"")
+
+
+WITH_TORCH = """
+import signal
+import stages.pose.odometry
+from pipeline.cli.graceful_end import GracefulEnd
+
+with GracefulEnd(lambda: print("stopped")):
+    import torch
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+def test_a_learned_model_does_not_cost_the_handler_of_sigterm() -> None:
+    """Importing torch must not load pycolmap, whose own handler ends the process."""
+    words = [sys.executable, "-c", WITH_TORCH]
+    ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=120)
+    assert (ended.returncode, ended.stdout) == (0, "stopped\n"), ended.stderr
