@@ -80,4 +80,6 @@ def find_encoder(name: str, options: Options) -> Any:
 def words_of(text: str) -> list[str]:
     """Return the words of a text that matter, in lower case, each once."""
     found = re.findall(r"[^\W_]+", text.lower())
-    return [word for word in dict.fromkeys(found) if word not in FILLERS]
+    # After these, "in" is a direction.
+    fillers = FILLERS - {"in"} if re.search(r"\b(zoom|doll)\w*\W+in\b", text, re.I) else FILLERS
+    return [word for word in dict.fromkeys(found) if word not in fillers]

@@ -30,6 +30,12 @@ VERBS = {
 }
 """Words of labels, and what people type for them."""
 MEANINGS = {typed: word for word, others in VERBS.items() for typed in (word, *others.split())}
+OPPOSITES = {
+    **{"left": "right", "up": "down", "in": "out"},
+    **{"right": "left", "down": "up", "out": "in"},
+    **dict.fromkeys(("approaches", "forward", "forwards", "closer"), "out"),
+}
+"""Words with a direction, and the word of the labels that contradict them."""
 EDGES = {"enters", "leaves"}
 AT_EDGE_S = 0.4
 """An object that is there so soon after the start of a shot did not enter it."""
@@ -164,8 +170,11 @@ def matching(words: Sequence[str], events: Sequence[Happening]) -> tuple[list[An
     if not known:
         return [], set()
     needed = {wanted[typed] for typed in known}
-    unasked = EDGES - needed
-    return [e for e in events if needed <= e.words and not e.words & unasked], known
+    directions = OPPOSITES.keys() & set(words)
+    unasked = (EDGES | {OPPOSITES[typed] for typed in directions}) - needed
+    found = [e for e in events if needed <= e.words and not e.words & unasked]
+    # That no event has a direction is an answer, not a word that could not be searched for.
+    return found, known if found else known | directions
 
 
 def _word(typed: str, vocabulary: set[str]) -> str | None:

@@ -9,7 +9,8 @@ import pyarrow as pa
 import pytest
 
 import pipeline
-from pipeline.search.events import happenings
+from pipeline.contract.encoder import words_of
+from pipeline.search.events import Happening, happenings, matching
 from tests.support import results
 
 
@@ -56,3 +57,21 @@ def test_a_score_of_zero_is_not_a_missing_one(tmp_path: Path) -> None:
     folder, pan = results.finished(tmp_path / "run"), results.actions((0, 1, "pan-left", "camera"))
     results.export("events", folder, [(replace(pan, score=0 * pan.score),)])
     assert [one.score for one in happenings(pipeline.open(folder))] == [0]
+
+
+@pytest.mark.parametrize(
+    ("text", "label", "opposite"),
+    [
+        ("the camera turns left", "pan-left", "pan-right"),
+        ("truck right", "truck-right", "truck-left"),
+        ("it tilts up", "tilt-up", "tilt-down"),
+        ("Zooming in", "zoom-in", "zoom-out"),
+        ("zoom out in the video", "zoom-out", "zoom-in"),
+        ("the camera approaches", "dolly-in", "dolly-out"),
+    ],
+)
+def test_the_opposite_direction_is_not_found(text: str, label: str, opposite: str) -> None:
+    right, wrong = (Happening(0, 1, n, frozenset(n.split("-")), 1) for n in (label, opposite))
+    words = words_of(text)
+    assert matching(words, [right, wrong]) == ([right], set(words))
+    assert matching(words, [wrong]) == ([], set(words))
