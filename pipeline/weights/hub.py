@@ -13,7 +13,7 @@ import json
 import os
 import re
 from collections.abc import Generator, Iterable
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -21,7 +21,8 @@ from typing import Any
 from pipeline.errors import UsageError
 from pipeline.weights.files import UNKNOWN, Weights, one_line
 
-__all__ = ["Checkpoint", "Known", "checkpoint", "hub_cache", "is_name", "published_license"]
+__all__ = ["Checkpoint", "Known", "checkpoint",
+    "completed_license", "hub_cache", "is_name", "published_license"]
 
 TENSORS = ("model.safetensors", "pytorch_model.bin")
 """Names of weights files, the preferred one first; `<name>.index.json` if split into parts."""
@@ -191,6 +192,18 @@ def published_license(weights: Checkpoint) -> str:
     with _hub_errors():
         card: Any = _info(_api(), weights).card_data
     return _named_license(card)
+
+
+def completed_license(weights: Checkpoint) -> str:
+    """Return the license of a cached checkpoint, after downloading its card if that is missing.
+
+    `from_pretrained` of transformers leaves none. If the card cannot be had, it stays unknown.
+    """
+    if not weights.is_own and not (weights.path / CARD).exists():
+        with suppress(OSError, ValueError), _hub_errors():
+            name, commit = weights.id.partition("@")[0], weights.path.name
+            _api().hf_hub_download(name, CARD, revision=commit, cache_dir=hub_cache())
+    return _card_license(weights.path / CARD) or UNKNOWN
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from typing import Any
 from pipeline.atomic import write_text
 from pipeline.errors import UsageError
 from pipeline.weights.files import UNKNOWN, Weights
-from pipeline.weights.hub import Checkpoint, published_license
+from pipeline.weights.hub import Checkpoint, completed_license, published_license
 
 __all__ = ["FREE", "accept", "accepted", "check", "describe", "is_free"]
 
@@ -78,6 +78,8 @@ def check(weights: Weights, stage: str) -> None:
             license = published_license(weights)
         except (OSError, ValueError):
             return  # downloading it gives the better error
+    elif license == UNKNOWN and isinstance(weights, Checkpoint) and UNKNOWN not in accepted():
+        license = completed_license(weights)
     own = weights.is_own and license == UNKNOWN
     if is_free(license) or own or license in accepted():
         return

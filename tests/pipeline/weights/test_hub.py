@@ -217,6 +217,20 @@ def test_a_card_without_a_license_is_not_free(serve: Serve) -> None:
     assert wanted().license == UNKNOWN
 
 
+def test_the_card_of_a_checkpoint_that_transformers_has_cached_is_fetched(
+    serve: Serve, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serve()
+    bring(wanted(), "recognize/video_transformer")
+    (wanted().path / "README.md").unlink()
+    with monkeypatch.context() as offline:
+        offline.setenv("HF_ENDPOINT", "http://127.0.0.1:1")
+        with pytest.raises(UsageError, match="license 'unknown'"):
+            licenses.check(wanted(), "recognize/video_transformer")
+    licenses.check(wanted(), "recognize/video_transformer")
+    assert wanted().license == "mit"
+
+
 def test_what_a_stage_knows_goes_before_the_card() -> None:
     known = (Known(name=NAME, license="cc-by-nc-4.0", nbytes=1),)
     with pytest.raises(UsageError, match=r"cc-by-nc-4\.0"):
