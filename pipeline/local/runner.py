@@ -519,7 +519,7 @@ class _StageRunner:
             context = context_of_place(base, number, arguments)
             stage = link.stage(link.choice.options)
             if not link.stage.isolated:
-                return process_once(stage, context, of_place)
+                return process_once(stage, context, of_place, self._stage)
             child = ChildProcess([stage], [(link.choice.step, link.choice.model)])
             try:
                 child.open(context, [context.report])

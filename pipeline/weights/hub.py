@@ -21,8 +21,15 @@ from typing import Any
 from pipeline.errors import UsageError
 from pipeline.weights.files import UNKNOWN, Weights, one_line
 
-__all__ = ["Checkpoint", "Known", "checkpoint",
-    "completed_license", "hub_cache", "is_name", "published_license"]
+__all__ = [
+    "Checkpoint",
+    "Known",
+    "checkpoint",
+    "completed_license",
+    "hub_cache",
+    "is_name",
+    "published_license",
+]
 
 TENSORS = ("model.safetensors", "pytorch_model.bin")
 """Names of weights files, the preferred one first; `<name>.index.json` if split into parts."""

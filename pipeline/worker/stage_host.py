@@ -322,9 +322,11 @@ class StageHost:
         )
 
         def process(number: int, of_place: dict[str, Any]) -> list[Message]:
-            if self._own and continues(ports(model), number):
-                return list(iterate(self._stages[request.stage].process(**of_place)))
-            return process_once(model(config), context_of_place(context, number, given), of_place)
+            first = self._stages[request.stage] if self._own else None
+            if first is not None and continues(ports(model), number):
+                return list(iterate(first.process(**of_place)))
+            there = context_of_place(context, number, given)
+            return process_once(model(config), there, of_place, first)
 
         with self._meters[request.stage].timed():
             return list(process_places(ports(model), given, process, context.report))

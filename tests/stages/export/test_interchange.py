@@ -10,6 +10,7 @@ import pycolmap
 import pytest
 
 from pipeline.errors import PartNotMade
+from pipeline.worker import process_once
 from tests.support import results
 from tests.support.recordings import recorded
 
@@ -127,6 +128,16 @@ def test_rerun_has_no_boxes_of_what_has_left_or_is_in_another_place(tmp_path: Pa
     assert labels == {"dog 1", "cat 2"}
     cleared = sorted(ns / 1e9 for ns, _ in found[boxes, "Clear:is_recursive"])
     assert cleared == pytest.approx([3.001, 61.001])
+
+
+def test_rerun_records_the_events_with_a_further_place_too(tmp_path: Path) -> None:
+    pytest.importorskip("rerun", reason="Rerun is an extra: pip install 'reel3d[rerun]'")
+    first, _ = results.opened("export", "rerun", tmp_path)
+    first.process(actions=results.actions((0.5, 2, "pan-left", "camera")))
+    context = replace(first.context, folder=tmp_path / "places" / "1")
+    process_once(type(first)(first.config), context, {"views": results.views()}, first)
+    found = recorded(tmp_path / "places" / "1" / "recording.rrd")
+    assert {"/world/camera", "/events/camera"} <= {entity for entity, _ in found}
 
 
 def test_rerun_records_everything_on_one_time_line(tmp_path: Path) -> None:
