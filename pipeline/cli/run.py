@@ -137,6 +137,8 @@ def run_command(
             else:
                 runs += 1
                 if not options.quiet:
+                    if len(launch.sources) > 1:
+                        console.print(f"[bold]{escape(str(outcome.folder))}[/]", soft_wrap=True)
                     _summarize(outcome, console)
                 try:
                     print_line(outcome.folder, sys.stdout)

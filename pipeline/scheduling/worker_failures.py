@@ -53,6 +53,7 @@ class WorkerFailures:
         self._workers = workers
         self._admission = admission
         self._stage_failures = stage_failures
+        self._told_of_kernels = False
 
     def died(self, event: WorkerLost) -> None:
         """Recover from the death of a worker."""
@@ -244,6 +245,16 @@ class WorkerFailures:
                 SLOW_START_S,
                 pool.gpu_claim,
             )
+        elif waited_s > SLOW_START_S and pool.kind == "place" and not pool.gpu_claim:
+            # What the worker itself logs about its kernels does not reach this process.
+            if not (pool.ready or self._told_of_kernels):
+                self._told_of_kernels = True
+                log.warning(
+                    "%s has not started after %g s: it compiles kernels, which `python -m "
+                    "stages._kernels` does ahead, or its machine is busy",
+                    pool.name,
+                    SLOW_START_S,
+                )
 
     def _abandon_state(self, worker: Worker) -> None:
         """Replace a worker in the middle of a state of a growing place, without repeating it."""

@@ -59,7 +59,7 @@ class LiveWarnings:
             text = (
                 f"it is slower than the camera ({took_s:.1f} s for a clip of {lasts_s:.1f} s), so "
                 "events come late and frames are dropped; choose a faster model, or fewer frames "
-                "(sample.max_fps)"
+                "(sample.max_fps and min_fps)"
             )
             self._report(stage, text, "slow", math.inf)
 

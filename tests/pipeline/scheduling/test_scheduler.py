@@ -356,9 +356,13 @@ def test_a_camera_starts_while_its_place_waits_for_a_gpu(
     assert outcome(tmp_path / "out" / "film")["exit"] == 0
 
 
-def test_a_camera_ends_if_its_place_never_gets_a_gpu(tmp_path: Path) -> None:
+@pytest.mark.parametrize("gpus", [(), ("depth.gpus=1",)])
+def test_a_camera_ends_if_its_place_never_starts(
+    gpus: tuple[str, ...], tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     source, faults = film(tmp_path, camera=True), Faults(room={"depth/scripted": 0})
-    FaultyRun([source], tmp_path / "out", faults, *GROWING, "depth.gpus=1", live=True).go()
+    FaultyRun([source], tmp_path / "out", faults, *GROWING, *gpus, live=True).go()
+    assert caplog.text.count("after 30 s: it compiles kernels") == (not gpus)
     made = outcome(tmp_path / "out" / "film")
     assert made["exit"] == 4
     assert "clips.txt" in made["artifacts"]
