@@ -246,15 +246,18 @@ class WorkerFailures:
                 pool.gpu_claim,
             )
         elif waited_s > SLOW_START_S and pool.kind == "place" and not pool.gpu_claim:
-            # What the worker itself logs about its kernels does not reach this process.
-            if not (pool.ready or self._told_of_kernels):
-                self._told_of_kernels = True
-                log.warning(
-                    "%s has not started after %g s: it compiles kernels, which `python -m "
-                    "stages._kernels` does ahead, or its machine is busy",
-                    pool.name,
-                    SLOW_START_S,
-                )
+            self._tell_of_kernels(pool)
+
+    def _tell_of_kernels(self, pool: WorkerPool) -> None:
+        """Explain a slow start once: what the worker itself logs does not reach this process."""
+        if not (pool.ready or self._told_of_kernels):
+            self._told_of_kernels = True
+            log.warning(
+                "%s has not started after %g s: it compiles kernels, which `python -m "
+                "stages._kernels` does ahead, or its machine is busy",
+                pool.name,
+                SLOW_START_S,
+            )
 
     def _abandon_state(self, worker: Worker) -> None:
         """Replace a worker in the middle of a state of a growing place, without repeating it."""
