@@ -46,7 +46,7 @@ spec:
   shutdownAfterJobFinishes: true
   ttlSecondsAfterFinished: 600
   rayClusterSpec:
-    rayVersion: "2.60.0"
+    rayVersion: "2.61.0"
     authOptions:
       mode: token
     headGroupSpec:

@@ -42,7 +42,7 @@ spec:
             num_replicas: 2
             ray_actor_options: {num_cpus: 0, resources: {server: 1}}
   rayClusterConfig:
-    rayVersion: "2.60.0"
+    rayVersion: "2.61.0"
     authOptions:
       mode: token
     headGroupSpec:
