@@ -139,12 +139,20 @@ def later(module: str) -> ModuleType:
 class _LazyModule(ModuleType):
     """Proxy of a module, which imports it when an attribute is read.
 
-    Unlike those of `importlib.util.LazyLoader`, it is not in `sys.modules`. Importing torch reads
-    attributes of all that are, and pycolmap would then replace the handler of SIGTERM.
+    Unlike those of `importlib.util.LazyLoader`, it is not in `sys.modules`: importing torch reads
+    attributes of all that are.
     """
 
+    _module: ModuleType | None = None
+
     def __getattr__(self, name: str) -> Any:
-        return getattr(importlib.import_module(self.__name__), name)
+        if self._module is None:
+            from pipeline.signals import same_sigterm
+
+            # The handler that pycolmap installs would end a camera without completing its run.
+            with same_sigterm():
+                self._module = importlib.import_module(self.__name__)
+        return getattr(self._module, name)
 
 
 def require(module: str, *, extra: str | None = None) -> ModuleType:

@@ -112,7 +112,10 @@ class Liveness:
             now, what = running_s(), self._failure()
             well_at = well_at if what else now
             watched_at = watched_at if self._left.is_set() else now
-            if now - well_at > GRACE_S or now - watched_at > SHUTDOWN_S:
+            if now - watched_at > SHUTDOWN_S:
+                # This lets the shutdown of a private Ray return, and a complete run end as such.
+                self._kill_own_daemons()
+            if now - well_at > GRACE_S or now - watched_at > SHUTDOWN_S + GRACE_S:
                 error = _error(what or "it does not shut down")
                 print(f"reel3d: {error}", file=sys.stderr, flush=True)
                 self._kill_own_daemons()

@@ -30,6 +30,8 @@ FILLERS = frozenset(
     )
 )
 """Words that say nothing about what to look for."""
+INWARDS = re.compile(r"\b(zoom\w*|doll(y|ie)\w*)\W+((back|\w+ly)\W+)?in\b", re.IGNORECASE)
+"""Phrases in which "in" is a direction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,5 @@ def find_encoder(name: str, options: Options) -> Any:
 def words_of(text: str) -> list[str]:
     """Return the words of a text that matter, in lower case, each once."""
     found = re.findall(r"[^\W_]+", text.lower())
-    # After these, "in" is a direction.
-    fillers = FILLERS - {"in"} if re.search(r"\b(zoom|doll)\w*\W+in\b", text, re.I) else FILLERS
+    fillers = FILLERS - {"in"} if INWARDS.search(text) else FILLERS
     return [word for word in dict.fromkeys(found) if word not in fillers]

@@ -53,7 +53,7 @@ class WorkerFailures:
         self._workers = workers
         self._admission = admission
         self._stage_failures = stage_failures
-        self._told_of_kernels = False
+        self._reported_slow_start = False
 
     def died(self, event: WorkerLost) -> None:
         """Recover from the death of a worker."""
@@ -246,15 +246,15 @@ class WorkerFailures:
                 pool.gpu_claim,
             )
         elif waited_s > SLOW_START_S and pool.kind == "place" and not pool.gpu_claim:
-            self._tell_of_kernels(pool)
+            self._report_slow_start(pool)
 
-    def _tell_of_kernels(self, pool: WorkerPool) -> None:
+    def _report_slow_start(self, pool: WorkerPool) -> None:
         """Explain a slow start once: what the worker itself logs does not reach this process."""
-        if not (pool.ready or self._told_of_kernels):
-            self._told_of_kernels = True
+        if not (pool.ready or self._reported_slow_start):
+            self._reported_slow_start = True
             log.warning(
                 "%s has not started after %g s: it compiles kernels, which `python -m "
-                "stages._kernels` does ahead, or its machine is busy",
+                "stages._kernels` does ahead, or the cluster is busy or full; see `ray status`",
                 pool.name,
                 SLOW_START_S,
             )

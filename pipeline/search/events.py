@@ -171,7 +171,7 @@ def matching(words: Sequence[str], events: Sequence[Happening]) -> tuple[list[An
         return [], set()
     needed = {wanted[typed] for typed in known}
     directions = OPPOSITES.keys() & set(words)
-    unasked = (EDGES | {OPPOSITES[typed] for typed in directions}) - needed
+    unasked = (EDGES | {OPPOSITES[typed] for typed in directions - needed}) - needed
     found = [e for e in events if needed <= e.words and not e.words & unasked]
     # That no event has a direction is an answer, not a word that could not be searched for.
     return found, known if found else known | directions

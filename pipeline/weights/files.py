@@ -241,8 +241,7 @@ def read_tensors(path: Path, *, within: str = "") -> dict[str, Any]:
 
 def _why_unread(path: Path, error: Exception) -> str:
     """Return why a file was not read, and what to do. PyTorch blames pickles for any content."""
-    why = one_line(error)
-    if isinstance(error, pickle.UnpicklingError):
+    if "weights_only" in str(error):
         with path.open("rb") as file:
             start = file.read(len(LEGACY_START))
         advice = "save its state_dict with safetensors.torch.save_file"
@@ -256,7 +255,8 @@ def _why_unread(path: Path, error: Exception) -> str:
                 "is a pickle that holds more than tensors and could run code, so it is not read; "
                 + advice
             )
-        why = "it is no file of PyTorch"
+        return "cannot be read as weights: it is not a PyTorch file; fetch or save it again"
+    why = one_line(error)
     return f"cannot be read as weights ({why}); it may be truncated: fetch or save it again"
 
 

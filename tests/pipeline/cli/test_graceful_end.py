@@ -97,19 +97,22 @@ sys.exit(main())
     assert (done.returncode, done.stderr) == (2, b"")
 
 
-WITH_TORCH = """
-import signal
-import stages.pose.odometry
+WITH_LIBRARIES = """
+import signal, sys
+from concurrent.futures import ThreadPoolExecutor
 from pipeline.cli.graceful_end import GracefulEnd
+from stages.pose._places.revisits import pycolmap
 
 with GracefulEnd(lambda: print("stopped")):
     import torch
+    assert "pycolmap" not in sys.modules
+    ThreadPoolExecutor().submit(lambda: pycolmap.Camera).result()
     signal.raise_signal(signal.SIGTERM)
 """
 
 
-def test_a_learned_model_does_not_cost_the_handler_of_sigterm() -> None:
-    """Importing torch must not load pycolmap, whose own handler ends the process."""
-    words = [sys.executable, "-c", WITH_TORCH]
+def test_libraries_of_stages_do_not_replace_the_handler_of_sigterm() -> None:
+    """That of pycolmap ends the process."""
+    words = [sys.executable, "-c", WITH_LIBRARIES]
     ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=120)
     assert (ended.returncode, ended.stdout) == (0, "stopped\n"), ended.stderr

@@ -42,7 +42,7 @@ except WorkerDied as error:
     ("own", "fault", "leaves", "says"),
     [
         (True, signal.SIGSTOP, False, "its raylet on this machine has stopped answering"),
-        (True, signal.SIGSTOP, True, "it does not shut down"),
+        (True, signal.SIGSTOP, True, ""),
         (False, signal.SIGSTOP, False, "its raylet on this machine has stopped answering"),
         (False, signal.SIGKILL, False, "its raylet died"),
     ],
@@ -77,10 +77,10 @@ def test_the_raylet_fails(own: bool, fault: int, leaves: bool, says: str) -> Non
             print(file=driver.stdin, flush=True)
         code = driver.wait(90)
         said = driver.communicate()[1]
-        assert code == 4, said
-        assert said.splitlines()[-1].startswith(f"reel3d: Ray has ended under this run ({says})")
+        assert code == (0 if leaves else 4), said
+        assert leaves or f"reel3d: Ray has ended under this run ({says})" in said.splitlines()[-1]
         if own:
             left = psutil.wait_procs(family, 10)[1]
             assert [one.name() for one in left if one.status() != psutil.STATUS_ZOMBIE] == []
-        else:
-            assert any(one.is_running() and one.name() == "gcs_server" for one in family)
+        elif fault == signal.SIGSTOP:
+            assert raylet.status() == psutil.STATUS_STOPPED, "it is not ours to kill"

@@ -66,6 +66,7 @@ def test_a_score_of_zero_is_not_a_missing_one(tmp_path: Path) -> None:
         ("truck right", "truck-right", "truck-left"),
         ("it tilts up", "tilt-up", "tilt-down"),
         ("Zooming in", "zoom-in", "zoom-out"),
+        ("dolly in", "dolly-in", "dolly-out"),
         ("zoom out in the video", "zoom-out", "zoom-in"),
         ("the camera approaches", "dolly-in", "dolly-out"),
     ],
@@ -75,3 +76,9 @@ def test_the_opposite_direction_is_not_found(text: str, label: str, opposite: st
     words = words_of(text)
     assert matching(words, [right, wrong]) == ([right], set(words))
     assert matching(words, [wrong]) == ([], set(words))
+
+
+def test_not_every_word_of_a_direction_excludes() -> None:
+    assert words_of("a doll in a box") == ["doll", "box"]
+    both = Happening(0, 1, "from right to left", frozenset({"pushing", "right", "left"}), 1)
+    assert matching(["pushing", "left"], [both])[0] == [both]

@@ -120,7 +120,7 @@ class Harm:
         ("a.pth", pickle.dumps(Harm()), "pickle that holds more than tensors"),
         ("a.pth", b"PK\x03\x04 torn", "cannot be read as weights"),
         ("a.pth", b"", "cannot be read as weights"),
-        ("a.pth", b"<html>Log in</html>", "cannot be read as weights .it is no file of PyTorch"),
+        ("a.pth", b"<html>Log in</html>", "cannot be read as weights: it is not a PyTorch file"),
         ("a.safetensors", b"\x10\0\0\0\0\0\0\0{}", "cannot be read as weights"),
         ("a.safetensors", b"", "cannot be read as weights"),
     ],
