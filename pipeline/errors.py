@@ -147,12 +147,22 @@ class _LazyModule(ModuleType):
 
     def __getattr__(self, name: str) -> Any:
         if self._module is None:
-            from pipeline.signals import same_sigterm
-
-            # The handler that pycolmap installs would end a camera without completing its run.
-            with same_sigterm():
-                self._module = importlib.import_module(self.__name__)
+            self._module = _import_keeping_sigterm(self.__name__)
         return getattr(self._module, name)
+
+
+def _import_keeping_sigterm(module: str) -> ModuleType:
+    """Import a module; pycolmap's handler would end a camera without completing its run."""
+    import ctypes
+    import signal
+
+    # Unlike `signal.signal`, this works in any thread. The struct has 152 bytes on Linux.
+    sigaction, before = ctypes.CDLL(None).sigaction, ctypes.create_string_buffer(256)
+    sigaction(signal.SIGTERM, None, before)
+    try:
+        return importlib.import_module(module)
+    finally:
+        sigaction(signal.SIGTERM, before, None)
 
 
 def require(module: str, *, extra: str | None = None) -> ModuleType:

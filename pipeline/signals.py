@@ -6,32 +6,17 @@ to finish the run, so their parent decides when they end.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import subprocess
-from collections.abc import Generator, Iterable, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pipeline.interpreter import PYTHON, search_path
 
-__all__ = ["STOP_SIGNALS", "same_sigterm", "start_child"]
+__all__ = ["STOP_SIGNALS", "start_child"]
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-SIGACTION_BYTES = 256
-"""Room for C's `struct sigaction`, which has 152 bytes on Linux."""
-
-
-@contextmanager
-def same_sigterm() -> Generator[None]:
-    """Restore the handler of SIGTERM after the block; unlike `signal.signal`, in any thread."""
-    sigaction, before = ctypes.CDLL(None).sigaction, ctypes.create_string_buffer(SIGACTION_BYTES)
-    sigaction(signal.SIGTERM, None, before)
-    try:
-        yield
-    finally:
-        sigaction(signal.SIGTERM, before, None)
 
 
 def start_child(
