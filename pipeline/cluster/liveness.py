@@ -53,7 +53,7 @@ class Liveness:
 
     @contextmanager
     def watching(self) -> Generator[None]:
-        """Monitor the cluster that this process is connected to; shut Ray down after the block."""
+        """Monitor the cluster that this process is connected to, until just before its shutdown."""
         import ray
 
         node = ray.get_runtime_context().get_node_id()

@@ -28,6 +28,10 @@ class Head:
     process: psutil.Process
 
 
+def environment_without_ray() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
+
+
 def free_port() -> int:
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -47,7 +51,7 @@ def ray_head(token: str, **variables: str) -> Generator[Head]:
     command += f" --dashboard-agent-listen-port {free_port()}"
     command += f" --object-store-memory 80000000 --temp-dir {temporary}"
     environment = {
-        **{name: value for name, value in os.environ.items() if not name.startswith("RAY_")},
+        **environment_without_ray(),
         "PATH": f"{program}:{os.environ['PATH']}",
         "PYTHONUNBUFFERED": "1",
         **variables,
@@ -111,10 +115,9 @@ except UsageError as error:
 
 def joining(head: Head, home: Path, **variables: str) -> str:
     """Join a head from a new process with only these variables of Ray; return what it prints."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     ended = subprocess.run(
         [sys.executable, "-c", JOIN, head.gcs],
-        env={**kept, "HOME": str(home), **variables},
+        env={**environment_without_ray(), "HOME": str(home), **variables},
         capture_output=True,
         text=True,
         check=False,

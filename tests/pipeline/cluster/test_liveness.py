@@ -1,7 +1,6 @@
 """The raylet of the driver dies or freezes: one line, exit code 4, and nothing left behind."""
 
 import contextlib
-import os
 import signal
 import subprocess
 import sys
@@ -9,7 +8,7 @@ import sys
 import psutil
 import pytest
 
-from tests.support.ray_head import ray_head
+from tests.support.ray_head import environment_without_ray, ray_head
 
 pytestmark = pytest.mark.slow
 
@@ -49,12 +48,11 @@ except WorkerDied as error:
     ids=["own-frozen", "own-frozen-at-the-end", "joined-frozen", "joined-killed"],
 )
 def test_the_raylet_fails(own: bool, fault: int, leaves: bool, says: str) -> None:
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     with contextlib.ExitStack() as stack:
         head = None if own else stack.enter_context(ray_head("", **IMPATIENT))
         driver = subprocess.Popen(
             [sys.executable, "-c", DRIVER, head.gcs if head else ""],
-            env=kept | IMPATIENT,
+            env=environment_without_ray() | IMPATIENT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -2,7 +2,6 @@
 
 import os
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -11,6 +10,7 @@ import pytest
 
 from pipeline.cluster import prometheus as metrics
 from tests.support.paths import ROOT
+from tests.support.ray_head import free_port
 
 PUBLISHED = """
 import sys, time, urllib.request
@@ -66,9 +66,7 @@ Found = dict[tuple[str, ...], float]
 @pytest.fixture(scope="module")
 def found() -> Found:
     """Read (name, values of our labels …) to value."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     # Short: the sockets' names below it have 107 bytes.
     with tempfile.TemporaryDirectory(prefix="rm", dir="/tmp", ignore_cleanup_errors=True) as folder:
         done = subprocess.run(
